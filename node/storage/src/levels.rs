@@ -11,7 +11,6 @@ use crate::disk::Disk;
 use crate::error::{Damage, IoFailure, OpenError, ReadError};
 use crate::maintenance::{Lane, Maintenance};
 use crate::manifest::{TableEntry, table_path};
-use crate::memtable::Version;
 use crate::merge::{Item, Run};
 use crate::obsolete::ObsoleteTables;
 use crate::options::{READ_AHEAD_BYTES, StoreOptions};
@@ -20,6 +19,7 @@ use crate::table::{
     Cursor, LevelCursor, ReadMode, SharedFilter, Table, TableContext, TableError, TableId,
     TableMeta, TableOptions, key_prefix,
 };
+use crate::version::Version;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
@@ -259,7 +259,7 @@ impl<C: Cursor> Iterator for CursorRun<C> {
             return None;
         }
         let key = self.cursor.shared_key();
-        let version = Version { sequence: self.cursor.seq(), value: self.cursor.value() };
+        let version = Version::from_table_entry(self.cursor.seq(), self.cursor.value());
         self.failed = self.cursor.advance().err();
         Some(Ok((key, version)))
     }

@@ -7,7 +7,9 @@
 //! passed to `update`, and an [`Observer`] is notified of every change.
 
 pub mod cache;
+mod change;
 pub mod compaction;
+pub mod decoded;
 pub mod disk;
 pub mod durability;
 mod envelope;
@@ -32,7 +34,9 @@ pub mod store;
 mod striped;
 pub mod table;
 pub mod ticket;
+mod version;
 
+pub use decoded::{Decoded, DecodedStats, Edit, Stored};
 pub use disk::{AppendFile, DirLock, Disk, MemoryDisk, RandomRead, RealDisk, Space};
 pub use error::{Damage, IoFailure, OpenError, ReadError, SalvageError, WriteError};
 pub use key::TableKey;

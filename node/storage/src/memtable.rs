@@ -14,7 +14,8 @@ mod arena;
 mod bucket;
 
 use crate::key::{BucketHash, TableKey};
-use arena::Arena;
+use crate::version::Version;
+use arena::{Arena, ArenaEntry};
 use bucket::Bucket;
 use bytes::Bytes;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -26,13 +27,6 @@ const ENTRY_BYTES: usize = 110;
 const BUCKET_BYTES: usize = 2_000;
 /// More buckets than this would make an empty memtable costly.
 const MAX_BUCKETS: usize = 1 << 16;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Version {
-    pub(crate) sequence: u64,
-    /// `None` is an erase marker.
-    pub(crate) value: Option<Bytes>,
-}
 
 pub(crate) struct Memtable {
     buckets: Box<[Bucket]>,
@@ -77,13 +71,20 @@ impl Memtable {
         ((u128::from(hash) * self.buckets.len() as u128) >> 64) as usize
     }
 
-    /// Adds a version. The caller must not change the same key concurrently.
-    pub(crate) fn insert(&self, key: &TableKey, sequence: u64, value: Option<&Bytes>, now_ms: u64) {
+    /// Adds a version, which is a fragment unless `predecessor` is 0. The caller must not change
+    /// the same key concurrently.
+    pub(crate) fn insert(
+        &self,
+        key: &TableKey,
+        (predecessor, sequence): (u64, u64),
+        value: Option<&Bytes>,
+        now_ms: u64,
+    ) {
         let added = entry_bytes(key, value);
         let (hash, bucket) = (key.hash(), self.bucket_of(key.hash()));
         let entry = self.arena.store(bucket, key.as_bytes(), value);
         self.buckets[bucket].add_name(name_bits(BucketHash::new(key.bucket())));
-        self.buckets[bucket].insert(hash, entry, sequence);
+        self.buckets[bucket].insert(hash, ArenaEntry { predecessor, ..entry }, sequence);
         self.bytes.fetch_add(added, Ordering::Relaxed);
         if now_ms < self.first_ms.load(Ordering::Relaxed) {
             self.first_ms.fetch_min(now_ms, Ordering::Relaxed);
@@ -95,13 +96,20 @@ impl Memtable {
         self.buckets[self.bucket_of(hash)].newest(hash, key.as_bytes())
     }
 
+    /// Returns the newest version up to `sequence`, joined with its predecessors in this memtable.
+    pub(crate) fn get_up_to(self: &Arc<Self>, key: &TableKey, sequence: u64) -> Option<Version> {
+        let first = self.as_of(sequence, key.encoded().clone()).narrowed(key.hash(), None).next();
+        first.filter(|(found, _)| found == key.encoded()).map(|(_, version)| version)
+    }
+
     /// Prefetches the bucket of `hash` into the CPU cache.
     pub(crate) fn touch(&self, hash: u64) {
         std::hint::black_box(self.buckets[self.bucket_of(hash)].touch());
     }
 
     /// Iterates over the keys from `from` on in ascending order, each with its newest version up to
-    /// `sequence`. Older versions are not visited, since a hot key may have a hundred thousand.
+    /// `sequence`. Older versions are visited only to join fragments, since a hot key may have a
+    /// hundred thousand.
     pub(crate) fn as_of(self: &Arc<Self>, sequence: u64, from: Bytes) -> MemtableIter {
         let mut prefix = [0; 8];
         let prefix_len = from.len().min(8);
@@ -195,8 +203,8 @@ mod tests {
             let mut history = vec![model.clone()];
             for (at, (number, value)) in ops.iter().enumerate() {
                 let value = value.map(|byte| Bytes::from(vec![byte; LENGTHS[usize::from(byte) % LENGTHS.len()]]));
-                memtable.insert(&key(*number), at as u64 + 1, value.as_ref(), 5);
-                model.insert(*number, Version { sequence: at as u64 + 1, value });
+                memtable.insert(&key(*number), (0, at as u64 + 1), value.as_ref(), 5);
+                model.insert(*number, Version::whole(at as u64 + 1, value));
                 history.push(model.clone());
             }
             for number in 0..8 {
@@ -218,7 +226,7 @@ mod tests {
         let key = |number: u32| TableKey::new(7, b"b", &number.wrapping_mul(77_777).to_be_bytes());
         for round in 0..3 {
             for number in 0..2_000 {
-                memtable.insert(&key(number), u64::from(round * 2_000 + number + 1), None, 0);
+                memtable.insert(&key(number), (0, u64::from(round * 2_000 + number + 1)), None, 0);
             }
         }
         for number in 0..2_000 {
@@ -235,7 +243,7 @@ mod tests {
     fn long_version_chain_drops_without_recursion() {
         let memtable = Memtable::new(1 << 20);
         for sequence in 1..300_000 {
-            memtable.insert(&key(1), sequence, None, 0);
+            memtable.insert(&key(1), (0, sequence), None, 0);
         }
         assert_eq!(memtable.get(&key(1)).map(|version| version.sequence), Some(299_999));
     }
@@ -248,7 +256,7 @@ mod tests {
                 let memtable = &memtable;
                 scope.spawn(move || {
                     for round in 0..2_000 {
-                        memtable.insert(&key(writer as u8), round * 2 + writer, None, 0);
+                        memtable.insert(&key(writer as u8), (0, round * 2 + writer), None, 0);
                     }
                 });
             }

@@ -4,8 +4,8 @@
 //! by (key, sequence descending) if every input is; no two inputs hold the same version.
 
 use crate::error::ReadError;
-use crate::memtable::Version;
 use crate::table::key_prefix;
+use crate::version::Version;
 use bytes::Bytes;
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
@@ -77,17 +77,24 @@ impl Merge {
     }
 
     /// Yields only the newest version of each key at or below `sequence`, including erase markers.
+    /// A fragment is joined with those of its predecessors that the runs have.
     pub(crate) fn newest(self, sequence: u64) -> impl Iterator<Item = Result<Item, ReadError>> {
-        let mut last: Option<Bytes> = None;
-        self.filter(move |item| match item {
-            Err(_) => true,
-            Ok((key, version)) => {
-                let is_newest = version.sequence <= sequence && last.as_ref() != Some(key);
-                if is_newest {
-                    last = Some(key.clone());
-                }
-                is_newest
-            }
+        let (mut items, mut last) = (self.peekable(), None::<Bytes>);
+        std::iter::from_fn(move || {
+            let is_newest =
+                |(key, version): &Item| version.sequence <= sequence && last.as_ref() != Some(key);
+            let (key, version) = match items.find(|item| item.as_ref().map_or(true, is_newest))? {
+                Ok(item) => item,
+                Err(error) => return Some(Err(error)),
+            };
+            last = Some(key.clone());
+            let version = version.joined(|_| {
+                let older = items.next_if(|item| item.as_ref().is_ok_and(|(next, _)| *next == key));
+                Some(older?.ok()?.1)
+            });
+            // The predecessor may be what could not be read.
+            let failure = version.is_fragment().then(|| items.next_if(Result::is_err)).flatten();
+            failure.or(Some(Ok((key, version))))
         })
     }
 }
@@ -125,7 +132,7 @@ mod tests {
     fn run(items: BTreeMap<(u8, Reverse<u64>), Option<u8>>) -> Run {
         Box::new(items.into_iter().map(|((key, Reverse(sequence)), value)| {
             let value = value.map(|byte| Bytes::from(vec![byte]));
-            Ok((Bytes::from(vec![key]), Version { sequence, value }))
+            Ok((Bytes::from(vec![key]), Version::whole(sequence, value)))
         }))
     }
 

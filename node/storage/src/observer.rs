@@ -16,6 +16,9 @@ use crate::key::TableKey;
 /// different keys may be concurrent. Must not call back into the store.
 pub trait Observer: Send + Sync + 'static {
     /// `key` changed from `old` to `new`. `None` means absent.
+    ///
+    /// If a value was [appended to](crate::Edit::Append), only its end may be passed: at least the
+    /// last fragment, and never a part of one.
     fn changed(&self, key: &TableKey, old: Option<&[u8]>, new: Option<&[u8]>);
 
     /// All keys in `[from, to)` were dropped; a `to` of `None` is unbounded. No call of `changed`

@@ -13,8 +13,8 @@
 
 use bytes::Bytes;
 use kvasir_storage::{
-    Change, Compression, Durability, Lane, Manual, Observer, ReadError, RealDisk, Store,
-    StoreOptions, TableKey, Ticket,
+    Change, Compression, Decoded, Durability, Edit, Lane, Manual, Observer, ReadError, RealDisk,
+    Store, StoreOptions, TableKey, Ticket,
 };
 use std::fmt::Write;
 use std::fs;
@@ -253,4 +253,46 @@ fn format_v2_fixture_stays_readable() {
         let chunk = rig.read(rig.store.scan(&snapshot, &TableKey::first_of(0), None, 999, 1 << 20));
         assert_eq!(chunk.unwrap().entries.len(), keys);
     }
+}
+
+struct Opaque;
+
+impl Decoded for Opaque {
+    fn applies_to(_: &[u8]) -> bool {
+        true
+    }
+
+    fn decode(_: &Bytes) -> Option<Self> {
+        Some(Self)
+    }
+
+    fn memory_bytes(&self) -> usize {
+        0
+    }
+
+    fn is_costly_to_change(&self) -> bool {
+        false
+    }
+}
+
+/// `fixture/v3` has a value whose fragments are in a later table and in the log.
+#[test]
+fn format_v3_fixture_stays_readable() {
+    if let Some(dir) = std::env::var_os("KVASIR_WRITE_FIXTURE") {
+        let options = StoreOptions::new(Path::new(&dir).join("v3"));
+        let rig = Rig::open_with(StoreOptions { log_segment_bytes: 4_000, ..options });
+        rig.change(0, Change::Put("a".into()));
+        for fragments in [["b", "c"], ["d", "e"]] {
+            rig.flush();
+            for fragment in fragments {
+                let edit = Edit::Append(fragment.into(), Opaque.into());
+                let ticket = rig.store.edit(&key(0), Durability::Group, false, |_, _| (edit, ()));
+                rig.run_until_ready(rig.run_until_ready(ticket).unwrap().durable).unwrap();
+            }
+        }
+    }
+    let home = tempfile::tempdir().unwrap();
+    copy_dir(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixture/v3"), home.path());
+    let rig = Rig::open(home.path(), Compression::Lz4);
+    assert_eq!(rig.read(rig.store.get(&key(0))), Ok(Some("abcde".into())));
 }

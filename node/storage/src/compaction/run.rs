@@ -59,7 +59,7 @@ impl TableOutput<'_> {
             let mut next_sync_at = PIECE_BYTES;
             while writer.entries() == 0 || writer.estimated_bytes() < self.table_bytes {
                 let Some((key, version)) = items.next() else { break };
-                writer.add(&key, version.sequence, version.value.as_deref())?;
+                writer.add_version(&key, &version)?;
                 if writer.estimated_bytes() >= next_sync_at {
                     next_sync_at = writer.estimated_bytes() + PIECE_BYTES;
                     if !(self.throttle)().is_urgent() {

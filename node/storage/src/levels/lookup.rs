@@ -6,9 +6,9 @@
 use super::{FilterGroup, Levels, TableFile};
 use crate::error::ReadError;
 use crate::key::TableKey;
-use crate::memtable::Version;
 use crate::options::LEVELS;
 use crate::table::{Absence, Lookup, Probe, ReadMode};
+use crate::version::{FRAGMENT_BIT, Version};
 use std::hint::black_box;
 use std::sync::Arc;
 
@@ -23,6 +23,25 @@ impl Levels {
             file.table.count_filtered(filtered);
         }
         found
+    }
+
+    /// Returns the newest version of `key` up to `sequence`, blocking on the disk.
+    pub(crate) fn get_up_to(
+        &self,
+        key: &TableKey,
+        sequence: u64,
+    ) -> Result<Option<Version>, ReadError> {
+        let probe = Probe::new(key.as_bytes());
+        for file in self.all().filter(|file| file.meta().min_seq <= sequence) {
+            if file.table.excludes(&probe).is_none()
+                && let Lookup::Found { seq, value } =
+                    file.table.find(&probe, u64::MAX, ReadMode::Blocking)?
+                && seq & !FRAGMENT_BIT <= sequence
+            {
+                return Ok(Some(Version::from_table_entry(seq, value)));
+            }
+        }
+        Ok(None)
     }
 
     /// Implements [`get`](Self::get). Adds the number of tables ruled out by in-memory filters to
@@ -61,14 +80,14 @@ impl Levels {
                 }
                 match file.table.find(probe, u64::MAX, mode)? {
                     Lookup::Found { seq, value } => {
-                        return Ok(Some(Version { sequence: seq, value }));
+                        return Ok(Some(Version::from_table_entry(seq, value)));
                     }
                     Lookup::NeedsDisk => return Ok(None),
                     Lookup::Absent(_) => {}
                 }
             }
         }
-        Ok(Some(Version { sequence: 0, value: None }))
+        Ok(Some(Version::ABSENT))
     }
 }
 

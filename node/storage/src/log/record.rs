@@ -19,6 +19,7 @@ const PUT: u8 = 1;
 const ERASE: u8 = 2;
 const DROP: u8 = 3;
 const PATCH: u8 = 4;
+const FRAGMENT: u8 = 5;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
@@ -32,6 +33,8 @@ pub(crate) enum LoggedChange {
     Put(Bytes),
     /// Applies this [patch](super::patch) to the key's previous value.
     Patch(Bytes),
+    /// An [encoded fragment](crate::version::encode_fragment).
+    Fragment(Bytes),
     Erase,
     /// Erases the range from the record's key up to, but excluding, this key. `None` is unbounded.
     Drop(Option<TableKey>),
@@ -42,6 +45,7 @@ pub(crate) enum LoggedChange {
 pub(crate) enum ChangeRef<'a> {
     Put(&'a [u8]),
     Patch(&'a [u8]),
+    Fragment(&'a [u8]),
     Erase,
     Drop(Option<&'a TableKey>),
 }
@@ -55,6 +59,7 @@ impl<'a> ChangeRef<'a> {
         match self {
             Self::Put(_) => PUT,
             Self::Patch(_) => PATCH,
+            Self::Fragment(_) => FRAGMENT,
             Self::Erase => ERASE,
             Self::Drop(_) => DROP,
         }
@@ -62,7 +67,7 @@ impl<'a> ChangeRef<'a> {
 
     fn body(self) -> &'a [u8] {
         match self {
-            Self::Put(bytes) | Self::Patch(bytes) => bytes,
+            Self::Put(bytes) | Self::Patch(bytes) | Self::Fragment(bytes) => bytes,
             Self::Erase => &[],
             // No key is empty, so an empty bound can mean unbounded.
             Self::Drop(to) => to.map_or(&[], TableKey::as_bytes),
@@ -116,7 +121,8 @@ pub(crate) fn framed_length(segment: &[u8], offset: usize) -> Option<usize> {
     let (body_bytes, kind) = (u32_at(header, 4) as usize, header[8]);
     let length = HEADER_BYTES.checked_add(body_bytes)?;
     let in_bounds = offset.checked_add(length)? <= segment.len();
-    (matches!(kind, PUT | ERASE | DROP | PATCH) && body_bytes >= 2 && in_bounds).then_some(length)
+    (matches!(kind, PUT | ERASE | DROP | PATCH | FRAGMENT) && body_bytes >= 2 && in_bounds)
+        .then_some(length)
 }
 
 pub(crate) fn decode(segment: &Bytes, id: u64, offset: usize) -> Option<DecodedRecord> {
@@ -136,6 +142,7 @@ pub(crate) fn decode(segment: &Bytes, id: u64, offset: usize) -> Option<DecodedR
     let change = match kind {
         PUT => LoggedChange::Put(rest),
         PATCH => LoggedChange::Patch(rest),
+        FRAGMENT => LoggedChange::Fragment(rest),
         ERASE => LoggedChange::Erase,
         _ if rest.is_empty() => LoggedChange::Drop(None),
         _ => LoggedChange::Drop(Some(TableKey::from_encoded(rest).ok()?)),
@@ -156,6 +163,7 @@ mod tests {
                 LoggedChange::Put(value) => ChangeRef::Put(value),
                 LoggedChange::Erase => ChangeRef::Erase,
                 LoggedChange::Patch(patch) => ChangeRef::Patch(patch),
+                LoggedChange::Fragment(bytes) => ChangeRef::Fragment(bytes),
                 LoggedChange::Drop(to) => ChangeRef::Drop(to.as_ref()),
             }
         }

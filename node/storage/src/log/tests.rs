@@ -284,10 +284,10 @@ fn corrupt_header_before_valid_records_fails_replay() {
 #[test]
 fn replay_rejects_newer_segment_version() {
     let disk = disk();
-    let newer = crate::envelope::FileKind { version: 3, ..segment::SEGMENT };
+    let newer = crate::envelope::FileKind { version: 4, ..segment::SEGMENT };
     let header = crate::envelope::seal(&newer, 1, &1u64.to_le_bytes());
     disk.plant(&segment_path(Path::new(DIR), 1), &header);
-    assert!(matches!(replayed(&disk, 0), Err(OpenError::NewerVersion { found: 3, .. })));
+    assert!(matches!(replayed(&disk, 0), Err(OpenError::NewerVersion { found: 4, .. })));
 }
 
 #[test]

@@ -5,8 +5,8 @@
 //! chunks, each of which is freed when nothing refers to it. Large values keep their original
 //! allocation.
 
-use super::Version;
 use crate::locks::lock;
+use crate::version::Version;
 use bytes::{Bytes, BytesMut};
 use std::sync::Mutex;
 
@@ -23,6 +23,8 @@ pub(super) struct ArenaEntry {
     pub(super) key_bytes: u16,
     /// The value, if it is not stored in `entry`.
     pub(super) external: Option<Bytes>,
+    /// See [`Version::predecessor`].
+    pub(super) predecessor: u64,
 }
 
 impl ArenaEntry {
@@ -34,7 +36,7 @@ impl ArenaEntry {
     pub(super) fn version(self, sequence: u64) -> Version {
         let has_inline_value = self.entry.len() > usize::from(self.key_bytes);
         let inline = has_inline_value.then(|| self.entry.slice(usize::from(self.key_bytes)..));
-        Version { sequence, value: self.external.or(inline) }
+        Version { sequence, value: self.external.or(inline), predecessor: self.predecessor }
     }
 }
 
@@ -62,6 +64,7 @@ impl Arena {
                 entry: Bytes::copy_from_slice(key),
                 key_bytes,
                 external: value.cloned(),
+                predecessor: 0,
             };
         }
         let mut shard = lock(&self.shards[shard_hint % SHARDS]);
@@ -72,7 +75,7 @@ impl Arena {
         small.iter().for_each(|small| shard.extend_from_slice(small));
         let entry = shard.split().freeze();
         let external = if small.is_some() { None } else { value.cloned() };
-        ArenaEntry { entry, key_bytes, external }
+        ArenaEntry { entry, key_bytes, external, predecessor: 0 }
     }
 }
 

@@ -8,9 +8,9 @@
 //! A long chain would make lookups linear, so keys beyond the first few chunks go into a skip list.
 //! That happens only with skewed hashes, as in a store that holds a small arc of the ring.
 
-use super::Version;
 use super::arena::ArenaEntry;
 use crate::locks::lock;
+use crate::version::Version;
 use bytes::Bytes;
 use crossbeam_skiplist::SkipMap;
 use std::iter::successors;
@@ -63,7 +63,7 @@ enum FirstValue {
     Inline,
     /// The first version is an erase marker.
     Erased,
-    /// In a separate allocation. The version is in the `newest` chain.
+    /// In a separate allocation, or a fragment. The version is in the `newest` chain.
     External,
 }
 
@@ -84,17 +84,17 @@ impl Drop for VersionNode {
 }
 
 impl VersionedKey {
-    fn new(ArenaEntry { entry, key_bytes, external }: ArenaEntry, sequence: u64) -> Self {
-        let first = match (&external, entry.len() > usize::from(key_bytes)) {
-            (Some(_), _) => FirstValue::External,
-            (None, true) => FirstValue::Inline,
-            (None, false) => FirstValue::Erased,
-        };
-        let mut key = Self { entry, key_bytes, first, sequence, newest: None };
-        if external.is_some() {
-            key.push(Version { sequence, value: external });
+    fn new(new: ArenaEntry, sequence: u64) -> Self {
+        let key_bytes = new.key_bytes;
+        if new.external.is_some() || new.predecessor != 0 {
+            let (entry, first) = (new.entry.clone(), FirstValue::External);
+            let mut key = Self { entry, key_bytes, first, sequence, newest: None };
+            key.push(new.version(sequence));
+            return key;
         }
-        key
+        let has_value = new.entry.len() > usize::from(key_bytes);
+        let first = if has_value { FirstValue::Inline } else { FirstValue::Erased };
+        Self { entry: new.entry, key_bytes, first, sequence, newest: None }
     }
 
     fn key(&self) -> &[u8] {
@@ -108,7 +108,7 @@ impl VersionedKey {
     fn first(&self) -> Version {
         let is_inline = self.first == FirstValue::Inline;
         let value = is_inline.then(|| self.entry.slice(usize::from(self.key_bytes)..));
-        Version { sequence: self.sequence, value }
+        Version::whole(self.sequence, value)
     }
 
     fn newest(&self) -> Version {
@@ -123,7 +123,9 @@ impl VersionedKey {
     fn into_version(mut self, sequence: u64) -> Option<(Bytes, Version)> {
         let mut newer = successors(self.newest.as_deref(), |newer| newer.older.as_deref());
         let version = match newer.find(|newer| newer.version.sequence <= sequence) {
-            Some(newer) => newer.version.clone(),
+            Some(found) => found.version.clone().joined(|_| {
+                Some(newer.next().map_or_else(|| self.first(), |older| older.version.clone()))
+            }),
             None if self.sequence <= sequence => self.first(),
             None => return None,
         };

@@ -10,7 +10,7 @@
 //! 2. A stripe of `key_locks`: held during an update that is served from memory.
 //! 3. `gate`.
 //! 4. `state_lock`.
-//! 5. The short locks inside `log`, `stalled` and `flushing`.
+//! 5. The short locks inside `log`, `decoded`, `stalled` and `flushing`.
 
 use super::flush::FlushState;
 use super::key_locks::KeyLocks;
@@ -20,6 +20,7 @@ use super::recovery::Recovery;
 use super::scrub::ScrubState;
 use super::update::PendingUpdate;
 use crate::compaction::choose::{Limits, debt};
+use crate::decoded::DecodedCache;
 use crate::disk::{DirLock, Disk};
 use crate::error::{ReadError, WriteError};
 use crate::health::Health;
@@ -59,6 +60,7 @@ pub(crate) struct Engine {
     pub(crate) health: Arc<Health>,
     pub(crate) tables: TableFactory,
     pub(crate) log: Arc<Log>,
+    pub(crate) decoded: DecodedCache,
     pub(crate) key_locks: Arc<KeyLocks<PendingUpdate>>,
     pub(crate) stalled: Mutex<VecDeque<(TableKey, PendingUpdate)>>,
     /// The length of `stalled`, readable without its lock.

@@ -14,6 +14,7 @@ mod compact;
 mod engine;
 mod flush;
 mod key_locks;
+mod load;
 mod quarantine;
 mod ranges;
 mod read;
@@ -27,16 +28,19 @@ mod write_throttle;
 #[cfg(test)]
 mod tests;
 
+pub use crate::change::Change;
 pub use crate::durability::Durability;
 pub use checkpoint::Checkpoint;
 use engine::Engine;
+use load::Access;
 pub use quarantine::LostRange;
 pub use read::{Chunk, Snapshot};
 pub use recovery::Recovery;
 pub use salvage::{Salvaged, salvage};
 pub use sweep::{Interrupted, SweepEntry, Sweeper, Swept};
-pub use update::{Applied, Change};
+pub use update::Applied;
 
+use crate::decoded::{Decoded, DecodedStats, Edit, Found, Stored};
 use crate::disk::Disk;
 use crate::error::{IoFailure, OpenError, ReadError, WriteError};
 use crate::key::TableKey;
@@ -44,6 +48,7 @@ use crate::maintenance::Maintenance;
 use crate::observer::Observer;
 use crate::options::StoreOptions;
 use crate::stats::StoreStats;
+use crate::table::ReadMode;
 use crate::ticket::Ticket;
 use bytes::Bytes;
 use std::path::Path;
@@ -82,6 +87,72 @@ impl Store {
     /// Like [`Self::get`], but returns `None` instead of using a reader thread.
     pub fn get_cached(&self, key: &TableKey) -> Option<Result<Option<Bytes>, ReadError>> {
         self.engine.get_cached(key)
+    }
+
+    /// Returns a key's value, decoded if [`Decoded::applies_to`] it. All calls on one store must
+    /// use the same `D`.
+    pub fn load<D: Decoded>(&self, key: &TableKey) -> Ticket<Result<Option<Stored<D>>, ReadError>> {
+        self.engine.load(key)
+    }
+
+    /// Like [`Self::load`], but decodes nothing, and returns only the end of a value with fragments.
+    pub fn peek<D: Decoded>(&self, key: &TableKey) -> Ticket<Result<Option<Stored<D>>, ReadError>> {
+        self.peek_cached(key).map(Ticket::ready).unwrap_or_else(|| {
+            let key = key.clone();
+            self.engine.read_on_reader(move |engine| {
+                Ok(engine
+                    .peek(&key, ReadMode::Blocking)?
+                    .ok_or(ReadError::Abandoned)?
+                    .into_stored())
+            })
+        })
+    }
+
+    /// Like [`Self::peek`], but returns `None` instead of using a reader thread.
+    pub fn peek_cached<D: Decoded>(
+        &self,
+        key: &TableKey,
+    ) -> Option<Result<Option<Stored<D>>, ReadError>> {
+        let found = self.engine.read_inline(|engine| engine.peek(key, ReadMode::CachedOnly))?;
+        Some(found.map(Found::into_stored))
+    }
+
+    /// Returns what the cache has decoded for a key, without a lookup or a check for lost data.
+    pub fn decoded<D: Decoded>(&self, key: &TableKey) -> Option<Arc<D>> {
+        self.engine.decoded.get(key)?.into_stored()?.decoded
+    }
+
+    /// Like [`Self::update`], on the value as [`Self::load`] returns it. If `is_costly`, `f` runs
+    /// on a reader thread.
+    pub fn edit<D: Decoded, T: Send + 'static>(
+        &self,
+        key: &TableKey,
+        durability: Durability,
+        is_costly: bool,
+        f: impl FnOnce(Option<&Bytes>, Option<Arc<D>>) -> (Edit<D>, T) + Send + 'static,
+    ) -> Ticket<Result<Applied<T>, WriteError>> {
+        self.engine.edit(key, Access::edit::<D>(is_costly), durability, |old| {
+            let decoded = old.decoded.as_ref().and_then(|_| old.clone().into_stored()?.decoded);
+            let (edit, out) = f(old.version.value.as_ref(), decoded);
+            (edit.into_dyn(), out)
+        })
+    }
+
+    /// Limits the memory of decoded values, which is 0 at first. The newest one is kept regardless.
+    pub fn limit_decoded(&self, max_bytes: usize) {
+        self.engine.discard(self.engine.decoded.set_max_bytes(max_bytes));
+    }
+
+    pub fn decoded_stats(&self) -> DecodedStats {
+        self.engine.decoded.stats()
+    }
+
+    /// Runs a long computation on a reader thread.
+    pub fn compute<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Ticket<Result<T, ReadError>> {
+        self.engine.read_on_reader(|_| Ok(work()))
     }
 
     /// Whether the observer is up to date for `key`: it has seen every change that was visible

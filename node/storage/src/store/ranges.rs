@@ -14,9 +14,9 @@ use crate::durability::Durability;
 use crate::error::{ReadError, WriteError};
 use crate::key::TableKey;
 use crate::locks::exclusive;
-use crate::memtable::Version;
 use crate::spans::Spans;
 use crate::ticket::Ticket;
+use crate::version::Version;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -94,7 +94,7 @@ impl Ranges {
             return found;
         }
         match self.dropped.sequence_at(key) {
-            dropped if dropped > found.sequence => Version { sequence: dropped, value: None },
+            dropped if dropped > found.sequence => Version::whole(dropped, None),
             _ => found,
         }
     }
@@ -155,10 +155,16 @@ impl Engine {
             let _guard = FailOnPanic { health: &self.health, operation: "dropping a range" };
             let appended = self.log.append_drop(from, to, durability);
             let at_ms = self.now_ms.load(Ordering::Relaxed);
-            let (from, to) = (from.clone(), to.cloned());
-            self.observer.dropped(&from, to.as_ref());
-            let drop = RangeDrop { sequence: appended.sequence, from, to, at_ms };
+            self.observer.dropped(from, to);
+            let drop = RangeDrop {
+                sequence: appended.sequence,
+                from: from.clone(),
+                to: to.cloned(),
+                at_ms,
+            };
             self.change_state(|state| state.ranges = Arc::new(state.ranges.with_drop(drop)));
+            // After the drop is visible: a load that finds no entry must not find the value either.
+            self.discard(self.decoded.remove_range(from, to));
             appended
         };
         self.schedule_log(appended.schedule);

@@ -5,10 +5,11 @@ use crate::error::ReadError;
 use crate::key::{BucketHash, TableKey};
 use crate::locks::exclusive;
 use crate::maintenance::{Lane, Maintenance};
-use crate::memtable::{Memtable, Version};
+use crate::memtable::Memtable;
 use crate::merge::{Merge, Run};
 use crate::table::ReadMode;
 use crate::ticket::Ticket;
+use crate::version::Version;
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -56,26 +57,45 @@ impl Engine {
         if let Some(found) = self.get_cached(key) {
             return Ticket::ready(found);
         }
+        let key = key.clone();
+        self.read_on_reader(move |engine| Ok(engine.lookup_whole(&key)?.value))
+    }
+
+    /// Fails with `Overloaded` if too many reads are waiting.
+    pub(super) fn read_on_reader<T: Send + 'static>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Self) -> Result<T, ReadError> + Send + 'static,
+    ) -> Ticket<Result<T, ReadError>> {
         let (ticket, completer) = Ticket::pair();
-        let refused = self.submit_read((key.clone(), completer), |engine, (key, completer)| {
-            let found = engine.inspect_read_result(engine.lookup_blocking(&key));
-            completer.complete(found.map(|version| version.value));
+        let refused = self.submit_read(completer, |engine, completer| {
+            completer.complete(engine.inspect_read_result(read(engine)))
         });
-        if let Err((_, completer)) = refused {
+        if let Err(completer) = refused {
             completer.complete(Err(ReadError::Overloaded));
         }
         ticket
+    }
+
+    /// Runs a lookup that returns `None` if it would have to wait.
+    #[inline]
+    pub(super) fn read_inline<T>(
+        self: &Arc<Self>,
+        read: impl FnOnce(&Self) -> Result<Option<T>, ReadError>,
+    ) -> Option<Result<T, ReadError>> {
+        if self.health.is_closed() {
+            return Some(Err(ReadError::Closed));
+        }
+        self.inspect_read_result(read(self)).transpose()
     }
 
     pub(crate) fn get_cached(
         self: &Arc<Self>,
         key: &TableKey,
     ) -> Option<Result<Option<Bytes>, ReadError>> {
-        if self.health.is_closed() {
-            return Some(Err(ReadError::Closed));
-        }
-        let found = self.inspect_read_result(self.lookup_cached(key)).transpose()?;
-        Some(found.map(|version| version.value))
+        self.read_inline(|engine| {
+            let whole = engine.lookup(key, ReadMode::CachedOnly)?.filter(|one| !one.is_fragment());
+            Ok(whole.map(|version| version.value))
+        })
     }
 
     pub(crate) fn is_observed(&self, key: &TableKey) -> bool {
@@ -96,7 +116,11 @@ impl Engine {
 
     /// Returns the newest version of a key, or `None` if that needs a disk read. A key that was
     /// never stored has sequence 0 and no value.
-    pub(super) fn lookup_cached(&self, key: &TableKey) -> Result<Option<Version>, ReadError> {
+    pub(super) fn lookup(
+        &self,
+        key: &TableKey,
+        mode: ReadMode,
+    ) -> Result<Option<Version>, ReadError> {
         let state = self.state.load();
         match lookup_in_memtables(&state, key) {
             Some(version) => {
@@ -104,20 +128,21 @@ impl Engine {
                 state.ranges.resolve(key.as_bytes(), version).map(Some)
             }
             None => {
-                let found = state.levels.get(key, ReadMode::CachedOnly)?;
+                let found = state.levels.get(key, mode)?;
                 found.map(|version| state.ranges.resolve(key.as_bytes(), version)).transpose()
             }
         }
     }
 
-    /// Returns the newest version of a key, blocking on the disk if necessary.
-    pub(crate) fn lookup_blocking(&self, key: &TableKey) -> Result<Version, ReadError> {
+    /// Returns the newest version of a key with all its fragments, blocking on the disk.
+    pub(crate) fn lookup_whole(&self, key: &TableKey) -> Result<Version, ReadError> {
         let state = self.state.load_full();
         let found = match lookup_in_memtables(&state, key) {
             Some(version) => version,
             None => state.levels.get(key, ReadMode::Blocking)?.ok_or(ReadError::Abandoned)?,
         };
-        state.ranges.resolve(key.as_bytes(), found)
+        let found = state.with_predecessors(key, state.ranges.resolve(key.as_bytes(), found)?)?;
+        if found.is_fragment() { Err(ReadError::Lost) } else { Ok(found) }
     }
 
     /// Queues work for a reader thread. Returns the work if too many reads are waiting.
@@ -170,17 +195,10 @@ impl Engine {
         {
             return Ticket::ready(Ok(chunk));
         }
-        let (ticket, completer) = Ticket::pair();
-        let work = (snapshot.clone(), from.clone(), to.cloned(), completer);
-        let refused = self.submit_read(work, move |engine, (snapshot, from, to, completer)| {
-            let range = (&from, to.as_ref());
-            let chunk = snapshot.chunk(range, max_entries, max_bytes, ReadMode::Blocking);
-            completer.complete(engine.inspect_read_result(chunk));
-        });
-        if let Err((.., completer)) = refused {
-            completer.complete(Err(ReadError::Overloaded));
-        }
-        ticket
+        let (snapshot, from, to) = (snapshot.clone(), from.clone(), to.cloned());
+        self.read_on_reader(move |_| {
+            snapshot.chunk((&from, to.as_ref()), max_entries, max_bytes, ReadMode::Blocking)
+        })
     }
 }
 
@@ -208,6 +226,37 @@ pub(super) fn lookup_in_memtables(state: &ReadState, key: &TableKey) -> Option<V
     state.frozen.iter().rev().find_map(|frozen| frozen.memtable.get(key))
 }
 
+impl ReadState {
+    /// Returns the newest version of `key` up to `sequence`, blocking on the disk.
+    pub(super) fn get_up_to(
+        &self,
+        key: &TableKey,
+        sequence: u64,
+    ) -> Result<Option<Version>, ReadError> {
+        let frozen = self.frozen.iter().rev().map(|frozen| &frozen.memtable);
+        match std::iter::once(&self.active)
+            .chain(frozen)
+            .find_map(|one| one.get_up_to(key, sequence))
+        {
+            None => self.levels.get_up_to(key, sequence),
+            found => Ok(found),
+        }
+    }
+
+    /// The result is still a fragment if a predecessor was lost.
+    pub(super) fn with_predecessors(
+        &self,
+        key: &TableKey,
+        version: Version,
+    ) -> Result<Version, ReadError> {
+        let mut failure = None;
+        let joined = version.joined(|sequence| {
+            self.get_up_to(key, sequence).map_err(|error| failure = Some(error)).ok()?
+        });
+        failure.map_or(Ok(joined), Err)
+    }
+}
+
 impl Snapshot {
     /// Restricts the view to one bucket. Its scans skip nearly all data of other buckets.
     #[must_use]
@@ -221,8 +270,16 @@ impl Snapshot {
         self.state.as_ref().map(|state| &state.active)
     }
 
-    pub(super) fn includes(&self, key: &TableKey) -> bool {
-        self.bucket.as_ref().is_none_or(|bucket| bucket == key.bucket())
+    /// Returns the value of one of [`Self::versions`], if it has one and the view includes its key.
+    pub(super) fn value(
+        &self,
+        key: &TableKey,
+        version: Version,
+    ) -> Result<Option<Bytes>, ReadError> {
+        match self.bucket.as_ref().is_none_or(|bucket| bucket == key.bucket()) {
+            true if version.is_fragment() => Err(ReadError::Lost),
+            is_included => Ok(version.value.filter(|_| is_included)),
+        }
     }
 
     /// Iterates over the newest version of each key in a range, including erase markers. Stops at
@@ -283,12 +340,9 @@ impl Snapshot {
                 chunk.next = Some(copy_key(&key)?);
                 return Ok(chunk);
             }
-            bytes += key.as_bytes().len();
-            if let Some(value) = version.value {
-                bytes += value.len();
-                if self.includes(&key) {
-                    chunk.entries.push((key, value));
-                }
+            bytes += key.as_bytes().len() + version.value.as_ref().map_or(0, Bytes::len);
+            if let Some(value) = self.value(&key, version)? {
+                chunk.entries.push((key, value));
             }
         }
         // The next chunk starts in the lost range and reports the error.

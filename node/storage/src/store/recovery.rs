@@ -27,10 +27,11 @@ use crate::log::record::{LoggedChange, Record};
 use crate::log::{Log, patch, replay, salvage};
 use crate::maintenance::Maintenance;
 use crate::manifest::{self, Manifest};
-use crate::memtable::{FrozenMemtable, Memtable, Version, entry_bytes};
+use crate::memtable::{FrozenMemtable, Memtable, entry_bytes};
 use crate::observer::Observer;
 use crate::options::StoreOptions;
 use crate::table::{ReadMode, TableId};
+use crate::version::Version;
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
 use std::collections::{BTreeSet, VecDeque};
@@ -93,6 +94,7 @@ pub(crate) fn open(
         health,
         log,
         tables,
+        decoded: Default::default(),
         key_locks: KeyLocks::new(options.waiting_updates_max),
         stalled: Mutex::new(VecDeque::new()),
         stalled_count: AtomicUsize::new(0),
@@ -166,6 +168,7 @@ fn read_log(
     memory: &mut ReplayState<'_>,
     mut salvage: Option<&mut SalvageFindings>,
 ) -> Result<replay::Replayed, OpenError> {
+    memory.floor = floor;
     let apply = &mut |record| memory.apply(record);
     let mut replayed = match salvage.as_deref_mut() {
         None => replay::replay(disk, log_dir, floor, apply)?,
@@ -284,7 +287,9 @@ struct ReplayState<'a> {
     /// applied once they would fill the active memtable.
     pending: Vec<Record>,
     pending_bytes: usize,
-    /// The sequence numbers of patch records whose previous value is missing.
+    /// Every record up to this sequence number is in tables.
+    floor: u64,
+    /// The sequence numbers of patches and fragments whose previous value is missing from the log.
     unpatched: Vec<u64>,
     /// Tables in which a needed block is corrupt or unreadable.
     damaged: BTreeSet<TableId>,
@@ -309,6 +314,7 @@ impl<'a> ReplayState<'a> {
             frozen,
             pending,
             pending_bytes,
+            floor: 0,
             unpatched: Vec::new(),
             damaged,
         }
@@ -321,9 +327,7 @@ impl<'a> ReplayState<'a> {
             Some(version) => version,
             None => match self.read_from_tables(key) {
                 // The record itself is intact; only the observer misses the old value.
-                Err(error) if self.tolerate_table_error(&error) => {
-                    Version { sequence: 0, value: None }
-                }
+                Err(error) if self.tolerate_table_error(&error) => Version::ABSENT,
                 found => found?.ok_or(ReadError::Abandoned)?,
             },
         };
@@ -362,7 +366,7 @@ impl<'a> ReplayState<'a> {
     fn apply(&mut self, record: Record) -> Result<(), OpenError> {
         let sequence = record.sequence;
         let value_bytes = match &record.change {
-            LoggedChange::Put(value) => value.len(),
+            LoggedChange::Put(value) | LoggedChange::Fragment(value) => value.len(),
             LoggedChange::Patch(patch) => patch::value_bytes(patch).unwrap_or(0),
             LoggedChange::Erase => 0,
             LoggedChange::Drop(to) => {
@@ -409,8 +413,9 @@ impl<'a> ReplayState<'a> {
 
     fn apply_change(&mut self, Record { key, sequence, change }: Record) -> Result<(), OpenError> {
         // Copy, because the record would keep its entire segment in memory.
-        let (key, needs_old) =
-            (copy_key(key), self.observer.looks() || matches!(change, LoggedChange::Patch(_)));
+        let (key, mut predecessor) = (copy_key(key), 0);
+        let needs_old = self.observer.looks()
+            || matches!(change, LoggedChange::Patch(_) | LoggedChange::Fragment(_));
         let old = needs_old.then(|| self.old_version(&key)).transpose().map_err(into_open_error)?;
         let value = match change {
             LoggedChange::Put(value) => Some(Bytes::copy_from_slice(&value)),
@@ -422,9 +427,21 @@ impl<'a> ReplayState<'a> {
                 };
                 Some(value.into())
             }
+            LoggedChange::Fragment(encoded) => {
+                let fragment = Version::fragment(sequence, &Bytes::copy_from_slice(&encoded));
+                predecessor = fragment.predecessor;
+                // If a table has lost the predecessor, only reads of this key fail.
+                if predecessor > self.floor
+                    && old.as_ref().is_none_or(|old| old.sequence != predecessor)
+                {
+                    self.unpatched.push(sequence);
+                    return Ok(());
+                }
+                fragment.value
+            }
             LoggedChange::Erase | LoggedChange::Drop(_) => None,
         };
-        self.active.insert(&key, sequence, value.as_ref(), 0);
+        self.active.insert(&key, (predecessor, sequence), value.as_ref(), 0);
         let old = old.and_then(|version| version.value);
         self.observer.changed(&key, old.as_deref(), value.as_deref());
         Ok(())

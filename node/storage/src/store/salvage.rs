@@ -19,8 +19,11 @@
 use super::engine::Engine;
 use super::quarantine::{QUARANTINE_DIR, key_after};
 use super::recovery;
+use crate::change::Change;
+use crate::decoded::Edit;
 use crate::disk::Disk;
-use crate::error::{Damage, IoFailure, SalvageError};
+use crate::durability::Durability;
+use crate::error::{Damage, IoFailure, SalvageError, WriteError};
 use crate::key::TableKey;
 use crate::locks::lock;
 use crate::maintenance::Manual;
@@ -30,6 +33,8 @@ use crate::meta;
 use crate::observer::NoObserver;
 use crate::options::StoreOptions;
 use crate::spans::Spans;
+use crate::table::ReadMode;
+use crate::version::Version;
 use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
@@ -76,6 +81,9 @@ pub fn salvage(
         recovery::open(options, disk.clone(), maintenance.clone(), observer, Some(&mut findings))?;
     let set_aside = set_aside(&*disk, dir, &findings.damages)?;
     mark_lost(&engine, &findings, accept_loss)?;
+    if accept_loss {
+        revert_broken_values(&engine, &maintenance)?;
+    }
     let lost_ranges = engine.lost_ranges().len() as u64;
     let closed = engine.close();
     while maintenance.run_all() > 0 {}
@@ -186,6 +194,27 @@ fn mark_lost(
     })?;
     if nothing_to_flush {
         engine.log.release(last);
+    }
+    Ok(())
+}
+
+/// Replaces each value that has lost a fragment with its newest complete version, if there is one.
+fn revert_broken_values(engine: &Arc<Engine>, maintenance: &Manual) -> Result<(), WriteError> {
+    let (snapshot, state) = engine.snapshot_with(|| engine.state.load_full());
+    // Damage that is found only now ends the search. It is quarantined, and takes another salvage.
+    let scan = snapshot.versions((&TableKey::first_of(0), None), ReadMode::Blocking);
+    let versions = scan.into_iter().flat_map(|(versions, _)| versions.map_while(Result::ok));
+    for (key, newest) in versions.filter(|(_, version)| version.is_fragment()) {
+        let mut complete = newest.clone();
+        while complete.is_fragment() {
+            let older = state.get_up_to(&key, complete.predecessor.min(complete.sequence - 1))?;
+            let older = state.ranges.after_drops(key.as_bytes(), older.unwrap_or(Version::ABSENT));
+            complete = state.with_predecessors(&key, older)?;
+        }
+        let change = complete.value.map_or(Change::Erase, Change::Put);
+        engine.apply(&key, newest.into(), Durability::Memory, |_| (Edit::Plain(change), ()))?;
+        engine.freeze_if_full();
+        maintenance.run_all();
     }
     Ok(())
 }

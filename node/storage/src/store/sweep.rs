@@ -6,15 +6,16 @@
 
 use super::engine::Engine;
 use super::read::{Snapshot, copy_key, lookup_in_memtables};
-use super::update::Change;
 use super::write_throttle::Admission;
+use crate::change::Change;
+use crate::decoded::Edit;
 use crate::durability::Durability;
 use crate::error::{ReadError, WriteError};
 use crate::key::TableKey;
 use crate::locks::exclusive;
-use crate::memtable::Version;
 use crate::table::ReadMode;
 use crate::ticket::Ticket;
+use crate::version::Version;
 use bytes::Bytes;
 use std::sync::Arc;
 
@@ -78,11 +79,11 @@ impl SweepEntry<'_> {
             return Ok(false);
         }
         drop(state);
-        let old = Version { sequence, value: Some(self.value.clone()) };
+        let old = Version::whole(sequence, Some(self.value.clone())).into();
         // A range drop may have removed the value.
-        let applied = engine.apply(key, old, Durability::Periodic, |old| match old {
-            Some(_) => (change, true),
-            None => (Change::Keep, false),
+        let applied = engine.apply(key, old, Durability::Periodic, |old| match old.version.value {
+            Some(_) => (Edit::Plain(change), true),
+            None => (Edit::Plain(Change::Keep), false),
         });
         drop(stripe_guard);
         engine.freeze_if_full();
@@ -133,13 +134,14 @@ impl Engine {
         let (versions, lost) = snapshot.versions(range, ReadMode::Blocking)?;
         let (mut entries, mut bytes, mut first_hash) = (0, 0, None);
         for item in versions {
-            let (key, Version { sequence, value }) = item?;
+            let (key, version) = item?;
             let is_full = entries >= max_entries || bytes >= max_bytes;
             if *first_hash.get_or_insert(key.hash()) != key.hash() && is_full {
                 return copy_key(&key).map(|key| Ok(Some(key)));
             }
-            bytes += key.as_bytes().len() + value.as_ref().map_or(0, Bytes::len);
-            let Some(value) = value.as_ref().filter(|_| snapshot.includes(&key)) else { continue };
+            bytes += key.as_bytes().len() + version.value.as_ref().map_or(0, Bytes::len);
+            let sequence = version.sequence;
+            let Some(value) = &snapshot.value(&key, version)? else { continue };
             entries += 1;
             let entry = SweepEntry { key: &key, value, sequence, engine: self, snapshot };
             match sweeper.visit(&entry) {

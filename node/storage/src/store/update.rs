@@ -3,15 +3,18 @@
 
 use super::engine::{Engine, FailOnPanic};
 use super::key_locks::{EnterResult, KeyGuard};
+use super::load::Access;
 use super::write_throttle::{Admission, Backlog, admission};
+use crate::change::Change;
+use crate::decoded::{Decoded, Edit, Found, Stored};
 use crate::durability::Durability;
 use crate::error::{ReadError, WriteError};
 use crate::key::TableKey;
 use crate::locks::{lock, shared};
 use crate::log::{LogJobRunner, patch, record};
 use crate::maintenance::Lane;
-use crate::memtable::Version;
 use crate::ticket::Ticket;
+use crate::version::{Version, encode_fragment};
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLockReadGuard, Weak};
@@ -32,14 +35,6 @@ const MAX_DEBT_CHUNKS: i64 = 16;
 /// `level0_stop`.
 const LEVEL0_STUCK_FACTOR: usize = 8;
 
-/// The effect of an update on its key.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Change {
-    Keep,
-    Put(Bytes),
-    Erase,
-}
-
 /// An update that was applied: visible to every later read and update of the key.
 pub struct Applied<T> {
     /// What the closure returned besides the change.
@@ -49,24 +44,38 @@ pub struct Applied<T> {
     pub durable: Ticket<Result<(), WriteError>>,
 }
 
-/// A queued update. Called with the key's newest version, or the error that prevents the update.
-pub(crate) type PendingUpdate =
-    Box<dyn FnOnce(&Arc<Engine>, &TableKey, Result<Version, WriteError>) + Send>;
+/// An operation that waits for its key's lock.
+pub(crate) struct PendingUpdate {
+    access: Access,
+    run: Box<PendingWork>,
+}
+
+/// Called with the key's newest version, or the error that prevents the operation.
+type PendingWork = dyn FnOnce(&Arc<Engine>, &TableKey, Result<Found, WriteError>) + Send;
+
+/// What an update writes, with the decoded form of the result if that is to be cached.
+struct Written {
+    value: Option<Bytes>,
+    /// See [`Version::predecessor`].
+    predecessor: u64,
+    decoded: Option<Arc<dyn Decoded>>,
+}
 
 fn box_update<T, F>(
+    access: Access,
     durability: Durability,
     f: F,
 ) -> (Ticket<Result<Applied<T>, WriteError>>, PendingUpdate)
 where
     T: Send + 'static,
-    F: FnOnce(Option<&[u8]>) -> (Change, T) + Send + 'static,
+    F: FnOnce(&Found) -> (Edit<dyn Decoded>, T) + Send + 'static,
 {
     let (ticket, completer) = Ticket::pair();
-    let work: PendingUpdate = Box::new(move |engine, key, found| {
+    let run: Box<PendingWork> = Box::new(move |engine, key, found| {
         completer.complete(found.and_then(|old| engine.apply(key, old, durability, f)));
         engine.freeze_if_full();
     });
-    (ticket, work)
+    (ticket, PendingUpdate { access, run })
 }
 
 impl Engine {
@@ -80,24 +89,61 @@ impl Engine {
         T: Send + 'static,
         F: FnOnce(Option<&[u8]>) -> (Change, T) + Send + 'static,
     {
+        self.edit(key, Access::default(), durability, |old| {
+            let (change, out) = f(old.version.value.as_deref());
+            (Edit::Plain(change), out)
+        })
+    }
+
+    /// Loads a value under its key's lock, so that concurrent reads decode it only once.
+    pub(crate) fn load<D: Decoded>(
+        self: &Arc<Self>,
+        key: &TableKey,
+    ) -> Ticket<Result<Option<Stored<D>>, ReadError>> {
+        let access = Access::read::<D>();
+        if let Some(found) = self.read_inline(|engine| engine.find_cached(key, access)) {
+            return Ticket::ready(found.map(Found::into_stored));
+        }
+        let (ticket, completer) = Ticket::pair();
+        let run: Box<PendingWork> = Box::new(move |_, _, found| {
+            completer.complete(found.map(Found::into_stored).map_err(|error| match error {
+                WriteError::Read(error) => error,
+                _ => ReadError::Overloaded,
+            }));
+        });
+        self.enqueue(key, PendingUpdate { access, run });
+        ticket
+    }
+
+    pub(crate) fn edit<T, F>(
+        self: &Arc<Self>,
+        key: &TableKey,
+        access: Access,
+        durability: Durability,
+        f: F,
+    ) -> Ticket<Result<Applied<T>, WriteError>>
+    where
+        T: Send + 'static,
+        F: FnOnce(&Found) -> (Edit<dyn Decoded>, T) + Send + 'static,
+    {
         if let Err(error) = self.health.check() {
             return Ticket::ready(Err(error));
         }
         if self.must_stall() {
-            let (ticket, work) = box_update(durability, f);
+            let (ticket, work) = box_update(access, durability, f);
             self.admit(key, work);
             return ticket;
         }
         let Some(guard) = self.key_locks.try_lock_idle(key) else {
-            let (ticket, work) = box_update(durability, f);
+            let (ticket, work) = box_update(access, durability, f);
             self.enqueue(key, work);
             return ticket;
         };
-        let outcome = match self.lookup_cached(key) {
+        let outcome = match self.find_cached(key, access) {
             Ok(Some(old)) => self.apply(key, old, durability, f),
             Ok(None) => {
                 let key_guard = guard.into_key_guard(key);
-                let (ticket, work) = box_update(durability, f);
+                let (ticket, work) = box_update(access, durability, f);
                 self.run_key_queue_on_reader(key_guard, work);
                 return ticket;
             }
@@ -129,7 +175,7 @@ impl Engine {
             }
             drop(stalled);
             self.metrics.refused.add(1);
-            return work(self, key, Err(stuck_error.unwrap_or(WriteError::Overloaded)));
+            return (work.run)(self, key, Err(stuck_error.unwrap_or(WriteError::Overloaded)));
         }
         self.enqueue(key, work);
     }
@@ -150,7 +196,7 @@ impl Engine {
             };
             match verdict {
                 Ok(()) => self.enqueue(&key, work),
-                Err(error) => work(self, &key, Err(error)),
+                Err(error) => (work.run)(self, &key, Err(error)),
             }
         }
     }
@@ -241,7 +287,7 @@ impl Engine {
             EnterResult::Queued => {}
             EnterResult::Refused(work) => {
                 self.metrics.refused.add(1);
-                work(self, key, Err(WriteError::Overloaded));
+                (work.run)(self, key, Err(WriteError::Overloaded));
             }
         }
     }
@@ -253,16 +299,17 @@ impl Engine {
         mut work: PendingUpdate,
     ) {
         loop {
-            let found = match self.health.check() {
+            let health = if work.access.is_read { Ok(()) } else { self.health.check() };
+            let found = match health {
                 Ok(()) => self
-                    .inspect_read_result(self.lookup_cached(key_guard.key()))
+                    .inspect_read_result(self.find_cached(key_guard.key(), work.access))
                     .map_err(WriteError::Read),
                 Err(error) => Err(error),
             };
             match found {
-                Ok(Some(version)) => work(self, key_guard.key(), Ok(version)),
+                Ok(Some(version)) => (work.run)(self, key_guard.key(), Ok(version)),
                 Ok(None) => return self.run_key_queue_on_reader(key_guard, work),
-                Err(error) => work(self, key_guard.key(), Err(error)),
+                Err(error) => (work.run)(self, key_guard.key(), Err(error)),
             }
             match key_guard.next() {
                 Some(next) => work = next,
@@ -278,9 +325,9 @@ impl Engine {
     ) {
         let refused = self.submit_read((key_guard, work), |engine, (mut key_guard, work)| {
             let found = engine
-                .inspect_read_result(engine.lookup_blocking(key_guard.key()))
+                .inspect_read_result(engine.find_blocking(key_guard.key(), work.access))
                 .map_err(WriteError::Read);
-            work(engine, key_guard.key(), found);
+            (work.run)(engine, key_guard.key(), found);
             if let Some(next) = key_guard.next() {
                 engine.run_key_queue(key_guard, next);
             }
@@ -289,7 +336,7 @@ impl Engine {
             // Every update queued for this key would need the same read.
             loop {
                 self.metrics.refused.add(1);
-                work(self, key_guard.key(), Err(WriteError::Overloaded));
+                (work.run)(self, key_guard.key(), Err(WriteError::Overloaded));
                 match key_guard.next() {
                     Some(next) => work = next,
                     None => return,
@@ -309,10 +356,11 @@ impl Engine {
         let fast_path = !self.observer.looks() && self.health.check().is_ok() && !self.must_stall();
         if fast_path && let Some(guard) = self.key_locks.try_lock_idle(key) {
             let gate = shared(&self.gate);
+            let new = Written { value: Some(value), predecessor: 0, decoded: None };
             let applied = self
                 .health
                 .check()
-                .and_then(|()| self.apply_value(gate, key, None, Some(value), durability));
+                .and_then(|()| self.apply_value(gate, key, None, new, durability));
             drop(guard);
             self.freeze_if_full();
             return Ticket::ready(applied.map(|durable| Applied { out: (), durable }));
@@ -329,9 +377,9 @@ impl Engine {
     pub(super) fn apply<T>(
         self: &Arc<Self>,
         key: &TableKey,
-        old: Version,
+        old: Found,
         durability: Durability,
-        f: impl FnOnce(Option<&[u8]>) -> (Change, T),
+        f: impl FnOnce(&Found) -> (Edit<dyn Decoded>, T),
     ) -> Result<Applied<T>, WriteError> {
         let gate = shared(&self.gate);
         // Check health first, so that a closure that updates counters does not count a rejected
@@ -341,17 +389,29 @@ impl Engine {
             WriteError::Closed => Ok(()),
             error => Err(error),
         })?;
-        let old = self.state.load().ranges.after_drops(key.as_bytes(), old);
-        let (change, out) = f(old.value.as_deref());
-        let value = match change {
-            Change::Put(value) => Some(value),
-            Change::Erase if old.value.is_some() => None,
-            Change::Keep | Change::Erase => {
+        let old = Found {
+            version: self.state.load().ranges.after_drops(key.as_bytes(), old.version),
+            ..old
+        };
+        let (edit, out) = f(&old);
+        drop(old.decoded);
+        let old = old.version;
+        let (value, predecessor, decoded) = match edit {
+            Edit::Append(fragment, decoded) if old.value.is_some() => {
+                (Some(fragment), old.sequence, Some(decoded))
+            }
+            Edit::Put(value, decoded) | Edit::Append(value, decoded) => {
+                (Some(value), 0, Some(decoded))
+            }
+            Edit::Plain(Change::Put(value)) => (Some(value), 0, None),
+            Edit::Plain(Change::Erase) if old.value.is_some() => (None, 0, None),
+            Edit::Plain(Change::Keep | Change::Erase) => {
                 let durable = self.log.ticket(old.sequence, durability);
                 return Ok(Applied { out, durable });
             }
         };
-        let durable = self.apply_value(gate, key, old.value.as_deref(), value, durability)?;
+        let new = Written { value, predecessor, decoded };
+        let durable = self.apply_value(gate, key, old.value.as_deref(), new, durability)?;
         Ok(Applied { out, durable })
     }
 
@@ -362,7 +422,7 @@ impl Engine {
         gate: RwLockReadGuard<'_, ()>,
         key: &TableKey,
         old: Option<&[u8]>,
-        value: Option<Bytes>,
+        Written { value, predecessor, decoded }: Written,
         durability: Durability,
     ) -> Result<Ticket<Result<(), WriteError>>, WriteError> {
         let bytes = record::stored_bytes(key, value.as_ref());
@@ -375,15 +435,27 @@ impl Engine {
         let appended = {
             // A panic in this block would leave the log, memtable and observer inconsistent.
             let _panic_guard = FailOnPanic { health: &self.health, operation: "applying a change" };
-            let appended = match old.and(value.as_ref()).and_then(|new| self.patch(key, new)) {
-                Some(patch) => {
-                    self.log.append_record(key, record::ChangeRef::Patch(&patch), durability)
-                }
-                None => self.log.append(key, value.as_ref(), durability),
+            let log =
+                |change: record::ChangeRef<'_>| self.log.append_record(key, change, durability);
+            let appended = if let Some(fragment) = value.as_ref().filter(|_| predecessor != 0) {
+                log(record::ChangeRef::Fragment(&encode_fragment(predecessor, fragment)))
+            } else if let Some(patch) = old.and(value.as_ref()).and_then(|new| self.patch(key, new))
+            {
+                log(record::ChangeRef::Patch(&patch))
+            } else {
+                self.log.append(key, value.as_ref(), durability)
             };
+            let sequence = appended.sequence;
             let now_ms = self.now_ms.load(Ordering::Relaxed);
             let state = self.state.load();
-            state.active.insert(key, appended.sequence, value.as_ref(), now_ms);
+            state.active.insert(key, (predecessor, sequence), value.as_ref(), now_ms);
+            self.discard(match decoded.as_ref().map(|decoded| decoded.memory_bytes() + bytes) {
+                Some(bytes) => {
+                    let version = Version { sequence, value: value.clone(), predecessor };
+                    self.decoded.insert(key, Found { version, decoded }, bytes)
+                }
+                None => Vec::from_iter(self.decoded.remove(key)),
+            });
             self.observer.changed(key, old, value.as_deref());
             appended
         };
@@ -400,7 +472,8 @@ impl Engine {
     fn patch(&self, key: &TableKey, new: &[u8]) -> Option<Vec<u8>> {
         let base =
             (new.len() >= patch::VALUE_MIN_BYTES).then(|| self.state.load().active.get(key))??;
-        patch::diff((base.sequence, &base.value?), new)
+        let value = base.value.as_ref().filter(|_| !base.is_fragment())?;
+        patch::diff((base.sequence, value), new)
     }
 
     pub(super) fn freeze_if_full(self: &Arc<Self>) {

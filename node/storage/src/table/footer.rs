@@ -123,6 +123,8 @@ pub(crate) struct Properties {
     pub file_crc: u32,
     /// The bucket filter's finest cells span 2^`cell_shift` hashes. `None` without that filter.
     pub cell_shift: Option<u32>,
+    /// Stored as a required property, so that a reader without fragments rejects the table.
+    pub has_fragments: bool,
 }
 
 mod tag {
@@ -139,6 +141,7 @@ mod tag {
     pub const INDEX: u8 = 11;
     pub const TOP: u8 = 12;
     pub const FILE_CRC: u8 = 13;
+    pub const FRAGMENTS: u8 = 14;
     /// First tag that a reader may skip.
     pub const OPTIONAL: u8 = 128;
     pub const CELL_SHIFT: u8 = 128;
@@ -175,7 +178,8 @@ impl Properties {
         ];
         let mut out = Vec::new();
         let optional = self.cell_shift.map(|shift| (tag::CELL_SHIFT, vec![shift as u8]));
-        for (tag, body) in fields.into_iter().chain(optional) {
+        let fragments = self.has_fragments.then_some((tag::FRAGMENTS, Vec::new()));
+        for (tag, body) in fields.into_iter().chain(fragments).chain(optional) {
             out.push(tag);
             varint::put(&mut out, body.len() as u64);
             out.extend_from_slice(&body);
@@ -195,7 +199,9 @@ impl Properties {
                 .ok_or("properties are truncated")?;
             at += body.len();
             match fields.get_mut(usize::from(tag)) {
-                Some(field) if (tag::ENTRIES..=tag::FILE_CRC).contains(&tag) => *field = Some(body),
+                Some(field) if (tag::ENTRIES..=tag::FRAGMENTS).contains(&tag) => {
+                    *field = Some(body)
+                }
                 Some(_) => return Err(format!("required property {tag} is unknown")),
                 None if tag == tag::CELL_SHIFT => match body {
                     [shift @ 0..64] => cell_shift = Some(u32::from(*shift)),
@@ -245,6 +251,7 @@ impl Properties {
             },
             file_crc: u32::from_le_bytes(crc),
             cell_shift,
+            has_fragments: field(tag::FRAGMENTS).is_ok(),
         })
     }
 }

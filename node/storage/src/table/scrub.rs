@@ -16,6 +16,7 @@ use super::frame::{BlockHandle, BlockKind};
 use super::lookup::ReadMode;
 use super::{Table, TableError};
 use crate::error::Damage;
+use crate::version::FRAGMENT_BIT;
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 
@@ -228,7 +229,8 @@ impl Scrubber<'_> {
         if key > separator || !meta.overlaps(key, key) {
             self.report_damage(at.offset, "an entry lies outside the range of its block");
         }
-        if !(meta.min_seq..=meta.max_seq).contains(&cursor.seq()) {
+        let mark = if self.table.properties.has_fragments { FRAGMENT_BIT } else { 0 };
+        if !(meta.min_seq..=meta.max_seq).contains(&(cursor.seq() & !mark)) {
             self.report_damage(
                 at.offset,
                 "a sequence number lies outside the range of the SSTable",

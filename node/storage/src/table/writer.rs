@@ -18,6 +18,7 @@ use super::frame::{BlockHandle, BlockKind, Codec, SEAL_BYTES, seal};
 use super::{TableError, TableId, TableMeta};
 use crate::disk::AppendFile;
 use crate::error::IoFailure;
+use crate::version::{FRAGMENT_BIT, Version, encode_fragment};
 use bytes::Bytes;
 use crc_fast::{CrcAlgorithm, Digest};
 use std::path::{Path, PathBuf};
@@ -81,6 +82,7 @@ pub struct TableWriter {
     min_seq: u64,
     max_seq: u64,
     raw_bytes: u64,
+    has_fragments: bool,
 }
 
 impl TableWriter {
@@ -117,6 +119,7 @@ impl TableWriter {
             min_seq: u64::MAX,
             max_seq: 0,
             raw_bytes: 0,
+            has_fragments: false,
         };
         writer.append(&footer::header(id))?;
         Ok(writer)
@@ -125,6 +128,25 @@ impl TableWriter {
     /// Appends an entry, where `None` is an erase marker. Fails if the entry is out of order or too
     /// large, or on a disk error.
     pub fn add(&mut self, key: &[u8], seq: u64, value: Option<&[u8]>) -> Result<(), TableError> {
+        self.add_marked(key, (seq, 0), value)
+    }
+
+    /// Appends the only version of a key, which may be a fragment.
+    pub(crate) fn add_version(&mut self, key: &[u8], version: &Version) -> Result<(), TableError> {
+        let Some(fragment) = version.value.as_ref().filter(|_| version.is_fragment()) else {
+            return self.add(key, version.sequence, version.value.as_deref());
+        };
+        self.has_fragments = true;
+        let encoded = encode_fragment(version.predecessor, fragment);
+        self.add_marked(key, (version.sequence, FRAGMENT_BIT), Some(&encoded))
+    }
+
+    fn add_marked(
+        &mut self,
+        key: &[u8],
+        (seq, mark): (u64, u64),
+        value: Option<&[u8]>,
+    ) -> Result<(), TableError> {
         let is_new_key = self.entries == 0 || key > self.last.as_slice();
         if !is_new_key && (key < self.last.as_slice() || seq >= self.last_seq) {
             return Err(TableError::Unsorted);
@@ -149,7 +171,7 @@ impl TableWriter {
             self.last.clear();
             self.last.extend_from_slice(key);
         }
-        self.data.add(key, seq, value);
+        self.data.add(key, seq | mark, value);
         self.last_seq = seq;
         self.entries += 1;
         self.erasures += u64::from(value.is_none());
@@ -228,6 +250,7 @@ impl TableWriter {
             top,
             file_crc,
             cell_shift,
+            has_fragments: self.has_fragments,
         };
         let handle = self.append_block(&mut properties.encode(), BlockKind::Properties)?;
         self.append(&footer::trailer(self.id, handle, self.offset))?;

@@ -8,6 +8,7 @@ mod checkpoint;
 mod crash;
 mod fault_sweep;
 mod faults;
+mod fragments;
 mod garbage;
 mod model;
 mod observed;
@@ -36,6 +37,30 @@ const DIR: &str = "/volume/db";
 
 type Map = BTreeMap<Vec<u8>, Vec<u8>>;
 
+/// The start of every fragment, by which the observer knows one.
+const APPENDED: &[u8] = b"appended:";
+
+/// A value that is its own decoded form.
+struct DecodedCopy(Vec<u8>);
+
+impl Decoded for DecodedCopy {
+    fn applies_to(_: &[u8]) -> bool {
+        true
+    }
+
+    fn decode(value: &Bytes) -> Option<Self> {
+        Some(Self(value.to_vec()))
+    }
+
+    fn memory_bytes(&self) -> usize {
+        self.0.len()
+    }
+
+    fn is_costly_to_change(&self) -> bool {
+        self.0.len().is_multiple_of(7)
+    }
+}
+
 /// An observer that mirrors the store, and asserts that each reported old value matches its copy.
 /// With `ignores_old_values` it also accepts `None`, since the engine may then skip the lookup.
 #[derive(Default)]
@@ -52,11 +77,19 @@ impl Observer for Mirror {
     fn changed(&self, key: &TableKey, old: Option<&[u8]>, new: Option<&[u8]>) {
         let mut map = lock(&self.map);
         let before = match new {
+            Some(fragment) if fragment.starts_with(APPENDED) => {
+                let whole =
+                    [map.get(key.as_bytes()).map_or(&[][..], Vec::as_slice), fragment].concat();
+                map.insert(key.as_bytes().to_vec(), whole)
+            }
             Some(new) => map.insert(key.as_bytes().to_vec(), new.to_vec()),
             None => map.remove(key.as_bytes()),
         };
-        let may_differ =
-            (self.ignores_old_values && old.is_none()) || self.state_lost.load(Ordering::Relaxed);
+        let is_end =
+            |(whole, end): (&[u8], &[u8])| end.starts_with(APPENDED) && whole.ends_with(end);
+        let may_differ = before.as_deref().zip(old).is_some_and(is_end)
+            || (self.ignores_old_values && old.is_none())
+            || self.state_lost.load(Ordering::Relaxed);
         assert!(
             may_differ || before.as_deref() == old,
             "the old value of {key:?} is {before:?}, not {old:?}"
@@ -180,6 +213,18 @@ impl Rig {
 
     fn put(&self, number: u64, value: &[u8]) -> Result<(), WriteError> {
         self.change(number, Change::Put(Bytes::copy_from_slice(value)), Durability::Group)
+    }
+
+    fn begin_append(
+        &self,
+        number: u64,
+        fragment: Vec<u8>,
+        durability: Durability,
+    ) -> Ticket<Result<Applied<()>, WriteError>> {
+        self.store.edit(&key(number), durability, false, |_, old: Option<Arc<DecodedCopy>>| {
+            let whole = [old.as_ref().map_or(&[][..], |old| &old.0), &fragment].concat();
+            (Edit::Append(fragment.into(), DecodedCopy(whole).into()), ())
+        })
     }
 
     fn erase(&self, number: u64) -> Result<(), WriteError> {

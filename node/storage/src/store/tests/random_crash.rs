@@ -79,18 +79,26 @@ impl History {
                 [Durability::Memory, Durability::Periodic, Durability::Group, Durability::Each]
                     [rng.below(4)];
             let stored = key(number).as_bytes().to_vec();
+            let fragment =
+                (!erase && rng.below(3) == 0).then(|| [APPENDED, &content[..10]].concat());
             let change = match erase {
                 // Erasing an absent key is no change, and does not make earlier writes durable.
                 true if map.remove(&stored).is_none() => continue,
                 true => Change::Erase,
                 false => {
-                    map.insert(stored, content.clone());
+                    match &fragment {
+                        Some(fragment) => map.entry(stored).or_default().extend(fragment),
+                        None => _ = map.insert(stored, content.clone()),
+                    }
                     Change::Put(content.into())
                 }
             };
-            let Ok(applied) = rig.run_until_ready(match change {
-                Change::Put(value) if self.blind => rig.store.put(&key(number), value, durability),
-                change => rig.store.update(&key(number), durability, |_| (change, ())),
+            let Ok(applied) = rig.run_until_ready(match (change, fragment) {
+                (_, Some(fragment)) => rig.begin_append(number, fragment, durability),
+                (Change::Put(value), _) if self.blind => {
+                    rig.store.put(&key(number), value, durability)
+                }
+                (change, _) => rig.store.update(&key(number), durability, |_| (change, ())),
             }) else {
                 break;
             };
