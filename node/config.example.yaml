@@ -81,7 +81,12 @@ redis:
   # its default.
   value_max_bytes: null
   # Size up to which clients may grow a hash, set, sorted set or list, at most 16 MiB.
-  collection_max_bytes: 1MiB
+  collection_max_bytes: 16MiB
+  # Memory for the large collections that are in use. If null, a quarter of the memory limit, or
+  # 512 MiB without a limit.
+  collection_cache_bytes: null
+  # Size above which a collection is large: it is cached, and stored and sent as changes.
+  large_collection_bytes: 4KiB
   # Maximum total size of the commands that a connection buffers while its client does not read
   # replies. Beyond it, they and all later ones get an error.
   pipeline_max_bytes: 64MiB

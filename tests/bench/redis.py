@@ -152,7 +152,6 @@ def table(caption, header, rows):
 
 def ask(server, test, pipeline, requests):
     """Requests a second, the 99th percentile in milliseconds, and processor time of a request in microseconds."""
-    # A hash is limited to 1 MiB.
     different, value_bytes = (PARTS, 20) if test in TYPES else (KEYS, 200)
     command = ["redis-benchmark", "-p", str(server.port), *LOAD, str(different), "-d", str(value_bytes)]
     command += ["-P", str(pipeline), "-n", str(requests), "-t", test]

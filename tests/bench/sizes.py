@@ -1,11 +1,17 @@
-"""The cost of commands by the size of their hash, sorted set or list, on one node beside Kvrocks; for `tests/run bench sizes`."""
+"""The cost of commands by the size of their hash, sorted set or list, for `tests/run bench sizes`.
+
+It measures their CPU time on five nodes, and then their throughput on one node beside Kvrocks.
+"""
 
 import argparse
+import glob
+import random
 import socket
 import subprocess
 import time
+from pathlib import Path
 
-from redis import kvasir, kvrocks, table
+from redis import BASE_PORT, Server, http_json, kvasir, kvrocks, table
 
 # The last is about 13 MiB.
 SIZES = (100, 10_000, 100_000, 400_000)
@@ -23,20 +29,49 @@ WORKLOADS = {
     "LPUSH, LTRIM": ("RPUSH", [f"LPUSH key {RANDOM}", "LTRIM key 0 #"]),
     "first ten items": ("RPUSH", ["LRANGE key 0 9"]),
 }
+NODES = 5
+# A sliding window whose size stays the same: each call drops the oldest request, and adds one.
+LIMITER = """
+redis.call('ZREMRANGEBYSCORE', KEYS[1], '-inf', ARGV[1])
+if redis.call('ZCARD', KEYS[1]) < tonumber(ARGV[2]) then redis.call('ZADD', KEYS[1], ARGV[1] + ARGV[2], 'r' .. ARGV[1]) end
+return redis.call('PEXPIRE', KEYS[1], 3600000)"""
+# The command that fills the key, and the one to measure. `@` is a random element, and `%` counts the calls.
+COSTS = {
+    "HSET": ("HSET", "HSET key @ %"),
+    "HGET": ("HSET", "HGET key @"),
+    "HLEN": ("HSET", "HLEN key"),
+    "EXPIRE": ("HSET", "EXPIRE key 3600"),
+    "SISMEMBER": ("SADD", "SISMEMBER key @"),
+    "ZADD": ("ZADD", "ZADD key % @"),
+    "ZINCRBY": ("ZADD", "ZINCRBY key 1 @"),
+    "ZRANK": ("ZADD", "ZRANK key @"),
+    "ZCARD": ("ZADD", "ZCARD key"),
+    "LPUSH": ("RPUSH", "LPUSH key @"),
+    "RPOP": ("RPUSH", "RPOP key"),
+    "limiter script": ("ZADD", "EVAL LIMITER 1 key % SIZE"),
+}
+# Sent between rounds, unmeasured, so that a list keeps its size.
+UNDO = {"LPUSH": "RPOP key", "RPOP": "LPUSH key @"}
+ROUND = 50
+COST_SIZES = (100, 100_000)
 
 
-def fill(server, verb, size):
+def encode(words):
+    return (f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode()
+
+
+def fill(server, verb, size, key="key"):
     """Creates the key with `size` elements."""
     commands = []
     for first in range(0, size, FILL_BATCH):
-        words = [verb, "key"]
+        words = [verb, key]
         for number in range(first, min(size, first + FILL_BATCH)):
             name = f"{number:012}"
-            words += {"HSET": [name, "1"], "ZADD": [str(number * 7919 % size), name], "RPUSH": [name]}[verb]
+            words += {"HSET": [name, "1"], "ZADD": [str(number * 7919 % size), name]}.get(verb, [name])
         commands.append(words)
     with socket.create_connection(("127.0.0.1", server.port), 60) as client, client.makefile("rb") as replies:
         for words in commands:
-            client.sendall((f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode())
+            client.sendall(encode(words))
             if not (reply := replies.readline()).startswith(b":"):
                 raise SystemExit(f"{words[0]} failed: {reply!r}")
 
@@ -67,13 +102,72 @@ def rate(server, commands, size, clients, seconds):
         requests = int(requests * min(20, max(2, seconds / (time.monotonic() - began))))
 
 
+class Caller:
+    """One client of one key, which adds up the CPU time of all nodes."""
+
+    def __init__(self, cluster, verb, size, key, through_owner):
+        fill(cluster, verb, size, key)
+        owners = {owner["node"] for owner in http_json("GET", BASE_PORT + 200, f"/v1/owners?bucket=redis-0&key={key}")["owners"]}
+        ids = [http_json("GET", BASE_PORT + 200 + node, "/v1/status")["answeredBy"] for node in range(NODES)]
+        # The first owner grants the lease and saves a message, so all owners take turns.
+        ports = [cluster.port + node for node in range(NODES) if (ids[node] in owners) == through_owner]
+        self.files = [socket.create_connection(("127.0.0.1", port), 60).makefile("rwb") for port in ports]
+        self.threads = [path for pid, _ in cluster.processes() for path in glob.glob(f"/proc/{pid}/task/*/schedstat")]
+        self.key, self.size, self.calls = key, size, 0
+
+    def processor_ns(self):
+        return sum(int(Path(path).read_text().split()[0]) for path in self.threads)
+
+    def round(self, command):
+        """Returns the microseconds per command."""
+        before = self.processor_ns()
+        for _ in range(ROUND):
+            element = f"{random.randrange(self.size):012}"
+            values = {"key": self.key, "@": element, "%": self.calls, "LIMITER": LIMITER, "SIZE": self.size}
+            file, self.calls = self.files[self.calls % len(self.files)], self.calls + 1
+            file.write(encode([str(values.get(word, word)) for word in command.split()]))
+            file.flush()
+            if (reply := file.readline())[:1] not in (b":", b"$") or reply.startswith(b"$-"):
+                raise SystemExit(f"{command} failed: {reply!r}")
+            if reply.startswith(b"$"):
+                file.readline()
+        return (self.processor_ns() - before) / ROUND / 1000
+
+
+def print_costs(program, rounds):
+    rows = []
+    for name, (verb, command) in COSTS.items():
+        rows.append([name])
+        words = f"dev --nodes {NODES} --n 3 --base-port {BASE_PORT} --keep FOLDER"
+        with Server([program, *words.split()], BASE_PORT + 300) as cluster:
+            for node in range(NODES):
+                cluster.wait_until_ready(cluster.port + node)
+            for through_owner in True, False:
+                callers = {Caller(cluster, verb, size, f"{size}-{through_owner}", through_owner): [] for size in COST_SIZES}
+                # The sizes take turns, so that a noisy machine affects both. The first round warms the cache.
+                for caller in list(callers) * (1 + rounds):
+                    callers[caller].append(caller.round(command))
+                    if name in UNDO:
+                        caller.round(UNDO[name])
+                small, large = (sum(times[1:]) / rounds for times in callers.values())
+                rows[-1] += [f"{small:,.0f}", f"{large:,.0f} ({large / small:.1f})"]
+    header = ["Elements", *(f"{size:,}, {way}" for way in ("owners", "others") for size in COST_SIZES)]
+    table(f"CPU time per command on {NODES} nodes, in µs (ratio), by the nodes that the client uses", header, rows)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--kvasir", required=True, help="the program")
     parser.add_argument("--sizes", type=int, nargs="+", default=SIZES, metavar="N", help="elements in a key")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), metavar="NAME")
     parser.add_argument("--seconds", type=float, default=1, help="the length of a measurement")
+    parser.add_argument("--rounds", type=int, default=40, help=f"of {ROUND} commands, for the CPU time")
+    parser.add_argument("--only", choices=["cpu", "throughput"])
     options = parser.parse_args()
+    if options.only != "throughput":
+        print_costs(options.kvasir, options.rounds)
+    if options.only == "cpu":
+        return
     throughput, latency = [], []
     for name in options.workloads:
         verb, commands = WORKLOADS[name]
@@ -84,7 +178,7 @@ def main():
             with kvrocks(1, "periodic") as peer:
                 fill(peer, verb, size)
                 theirs = rate(peer, commands, size, CLIENTS, options.seconds)
-            with kvasir(options.kvasir, 1, 1, "periodic", ["redis.collection_max_bytes=16MiB"]) as node:
+            with kvasir(options.kvasir, 1, 1, "periodic") as node:
                 fill(node, verb, size)
                 ours = rate(node, commands, size, CLIENTS, options.seconds)
                 throughput[-1].append(f"{ours:,.0f} ({ours / theirs:.2f})")

@@ -45,6 +45,9 @@ func startCluster(ctx context.Context, binary, folder string) (*cluster, error) 
 	c.process = exec.Command(binary, "dev", "--nodes", strconv.Itoa(nodes), "--n", "3",
 		"--base-port", strconv.Itoa(*basePort), "--keep", filepath.Join(folder, "cluster"),
 		"--set", "http.timeout="+nodeTimeout.String())
+	if *large {
+		c.process.Args = append(c.process.Args, "--set=redis.large_collection_bytes=0B", "--set=redis.collection_cache_bytes=32KiB")
+	}
 	console, err := c.process.StdinPipe()
 	if err != nil {
 		return nil, err

@@ -24,6 +24,7 @@ var (
 	seed     = flag.Int64("seed", 1, "of the faults and the clients")
 	basePort = flag.Int("base-port", 19100, "of the cluster")
 	only     = flag.String("only", "", "make just one run: faults, planted or shapes")
+	large    = flag.Bool("large", false, "under faults, treat every collection as large, with a cache for only a few")
 )
 
 const (

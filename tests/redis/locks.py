@@ -48,15 +48,15 @@ class Process:
 
 
 class Cluster(Process):
-    def expect(self, text):
-        deadline = time.monotonic() + PATIENCE
+    def expect(self, text, patience=PATIENCE):
+        deadline = time.monotonic() + patience
         while text not in (line := self.line(deadline, f"`{text}`")):
             if line.startswith("error:") or " exited with " in line:
                 sys.exit(f"{self.name}: {line}")
 
-    def order(self, command, reply):
+    def order(self, command, reply, patience=PATIENCE):
         print(command, file=self.child.stdin, flush=True)
-        self.expect(reply)
+        self.expect(reply, patience)
 
 
 class Library(Process):

@@ -20,15 +20,27 @@ pub struct RedisConfig {
     /// Maximum size of a value, up to 16 MiB. If unset, 16 MiB, or `http.value_max_bytes` if that
     /// is below its default.
     pub value_max_bytes: Option<Size>,
-    /// Size up to which clients may grow a hash, set, sorted set or list, at most 16 MiB. Commands
-    /// slow down with the size of their key. Use the same value on all nodes.
+    /// Size up to which clients may grow a hash, set, sorted set or list, at most 16 MiB. Use
+    /// the same value on all nodes.
     pub collection_max_bytes: Size,
+    /// Memory for the large collections that are in use. A command on one that is not in this cache
+    /// first loads it whole. If unset, a quarter of the memory limit, or 512 MiB without a limit.
+    pub collection_cache_bytes: Option<Size>,
+    /// Size above which a collection is large: it is cached, and stored and sent as changes.
+    pub large_collection_bytes: Size,
     /// Maximum total size of the commands that a connection buffers while its client does not read
     /// replies. Beyond it, they and all later ones get an error.
     pub pipeline_max_bytes: Size,
     /// Maximum total size of the messages that wait for one subscriber. Beyond it, the subscriber
     /// is disconnected.
     pub subscriber_max_bytes: Size,
+}
+
+impl RedisConfig {
+    /// Returns the size of the collection cache, given that any memory limit has been applied.
+    pub fn collection_cache_bytes(&self) -> usize {
+        self.collection_cache_bytes.map_or(512 << 20, |size| size.bytes())
+    }
 }
 
 impl Default for RedisConfig {
@@ -38,6 +50,8 @@ impl Default for RedisConfig {
             connections_max: 1_024,
             value_max_bytes: None,
             collection_max_bytes: Size(COLLECTION_DEFAULT_MAX_BYTES as u64),
+            collection_cache_bytes: None,
+            large_collection_bytes: Size(4 << 10),
             pipeline_max_bytes: Size(64 << 20),
             subscriber_max_bytes: Size(32 << 20),
         }

@@ -4,7 +4,7 @@
 /** @import { Child } from "./dom.js" */
 /** @import { View } from "./main.js" */
 /** @import { BatchResult, Bytes, Owners, Whoami } from "./schema.js" */
-/** @import { Value } from "./value.js" */
+/** @import { Paging, Value } from "./value.js" */
 import { Refused, call, failure, lacksOwners, onKey } from "./api.js";
 import { breadcrumbs, defaultTtl } from "./buckets.js";
 import { badge, card, facts, h, notice, redraw, submit } from "./dom.js";
@@ -15,8 +15,8 @@ import { download, fromDraft, isEditedAsHex, readValue, toDraft } from "./value.
 /** `expiry` is the number of the sibling whose expiry the result gets. @typedef {{ value: Value, number: number, expiry: number, draft?: string, problem?: () => Child, isSaving?: boolean }} Resolution */
 /** @typedef {{ mayWrite: boolean, owners?: Owners, values?: Value[], context?: string | null, lacksOwners?: boolean, bucketTtl?: number | null, error?: unknown, at: number }} Reading */
 
-/** @type {(bucket: Bytes, key: Bytes) => Promise<Reading>} */
-async function read(bucket, key) {
+/** @type {(bucket: Bytes, key: Bytes, paging: Paging) => Promise<Reading>} */
+async function read(bucket, key, paging) {
   /** @type {Reading} */
   const reading = { mayWrite: false, at: Date.now() };
   try {
@@ -28,7 +28,7 @@ async function read(bucket, key) {
     const result = await onKey(bucket, key, { op: "get" });
     const { siblings = [], context } = result;
     const bucketTtl = siblings.length > 1 && me.mayWrite ? await defaultTtl(bucket) : null;
-    return { ...reading, values: siblings.map(readValue), context, lacksOwners: lacksOwners(result), bucketTtl };
+    return { ...reading, values: siblings.map((sibling) => readValue(sibling, paging)), context, lacksOwners: lacksOwners(result), bucketTtl };
   } catch (error) {
     return { ...reading, error };
   }
@@ -90,6 +90,7 @@ export class KeyView {
   /** @type {Resolution | undefined} */
   resolution;
   wasSaved = false;
+  paging = { isReversed: false, page: 0 };
 
   /** @param {Bytes} bucket @param {Bytes} key */
   constructor(bucket, key) {
@@ -99,7 +100,7 @@ export class KeyView {
 
   async load() {
     // An open resolution keeps its reading: a newer context would overwrite siblings that the user has not seen.
-    const reading = this.resolution ? undefined : await read(this.bucket, this.key);
+    const reading = this.resolution ? undefined : await read(this.bucket, this.key, this.paging);
     if (!this.resolution) this.reading = reading;
     redraw();
   }
@@ -138,7 +139,7 @@ export class KeyView {
       const expires_ms = expires && Date.parse(expires);
       wasSent = true;
       await onKey(this.bucket, this.key, { op: "put", value_b64: toBase64(bytes), context: reading.context, content_type: value.sibling.content_type, expires_ms });
-      Object.assign(this, { reading: await read(this.bucket, this.key), resolution: undefined, wasSaved: true });
+      Object.assign(this, { reading: await read(this.bucket, this.key, this.paging), resolution: undefined, wasSaved: true });
       redraw("main");
     } catch (error) {
       const isUnknown = wasSent && (!(error instanceof Refused) || error.problem.may_be_stored || error.problem.code === "unavailable");

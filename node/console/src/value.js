@@ -1,5 +1,6 @@
 // Showing and editing a value as what it is: text, JSON, a Redis collection or binary.
 
+/** @import { Child } from "./dom.js" */
 /** @import { Bytes, Part, Sibling } from "./schema.js" */
 import { h, redraw, table } from "./dom.js";
 import { asText, count, fromBase64, hex, plural, printable, size, utf8 } from "./format.js";
@@ -14,10 +15,8 @@ const COLLECTIONS = {
   zset: ["Sorted set", "member", ["Member.mono.data", "Score.mono.data.fill"]],
   list: ["List", "item", ["Index.mono", "Item.mono.data.fill"]],
 };
-/** The two directions in which an ordered collection can be shown. @type {Record<string, string[] | undefined>} */
+/** The two directions in which a collection can be shown. @type {Record<string, string[] | undefined>} */
 const ORDERS = { zset: ["Lowest first", "Highest first"], list: ["Head first", "Tail first"] };
-/** The types that are shown from their end. Kept here, so that a refresh keeps the choice. @type {Record<string, boolean>} */
-const reversed = { zset: false, list: false };
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s{}[\],:"]+/g;
 
 /**
@@ -28,7 +27,7 @@ const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s{}[\],:"
  * @property {string} kind
  * @property {string} [shown] the text that `draw` shows, unless that is a table
  * @property {(others: Value[]) => HTMLElement} draw with marks on what some other sibling lacks
- * @property {() => HTMLElement | undefined} [controls] of how it is drawn
+ * @property {() => Child[]} [controls] of how it is drawn
  * @property {string} [omitted] what `draw` leaves out
  */
 
@@ -73,43 +72,60 @@ function parse(text) {
   }
 }
 
-/** @param {string} type */
-function orderButtons(type) {
-  const buttons = ORDERS[type]?.map((label, index) => {
+/** Where the user is in a collection. Its view keeps this, so that a refresh stays there. @typedef {{ isReversed: boolean, page: number }} Paging */
+
+/** @type {(type: string, paging: Paging, length: number) => Child[]} */
+function pagingControls(type, paging, length) {
+  const goTo = (/** @type {Partial<Paging>} */ place) => () => {
+    Object.assign(paging, place);
+    redraw();
+  };
+  const hasPages = length > SHOWN.parts;
+  const orders = (ORDERS[type] ?? (hasPages ? ["Ascending", "Descending"] : [])).map((label, index) => {
     const isReversed = index === 1;
-    const onclick = () => {
-      reversed[type] = isReversed;
-      redraw();
-    };
-    return h("button", { "aria-pressed": String(reversed[type] === isReversed), onclick }, label);
+    return h("button", { "aria-pressed": String(paging.isReversed === isReversed), onclick: goTo({ isReversed, page: 0 }) }, label);
   });
-  return buttons && h("div.segments", {}, buttons);
+  const { page } = paging;
+  const end = Math.min(length, (page + 1) * SHOWN.parts);
+  const pages = [
+    h("button", { disabled: page === 0, onclick: goTo({ page: page - 1 }) }, "Previous"),
+    h("span", { role: "status" }, `${count(page * SHOWN.parts + 1)}–${count(end)}`),
+    h("button", { disabled: end === length, onclick: goTo({ page: page + 1 }) }, "Next"),
+  ];
+  return [orders.length > 0 && h("div.segments", {}, orders), hasPages && pages];
 }
 
-/** @param {{ type: string, value: Part[] | Part[][] | Record<string, Part> }} collection */
-function parts({ type, value }) {
-  const all = (Array.isArray(value) ? value : Object.entries(value)).map((row, index) => (type === "list" ? [index, row] : [row]).flat());
+/** @param {{ type: string, value: Part[] | Part[][] | Record<string, Part> }} collection @param {Paging} paging */
+function parts({ type, value }, paging) {
+  const all = Array.isArray(value) ? value : Object.entries(value);
   const cell = (/** @type {Part} */ part) => {
     if (typeof part === "number") return String(part);
     const text = printable(typeof part === "string" ? utf8(part) : fromBase64(part.base64));
     return text.length > SHOWN.partCharacters ? `${text.slice(0, SHOWN.partCharacters)}…` : text;
   };
-  const [first, last] = [all.slice(0, SHOWN.parts), ORDERS[type] ? all.slice(-SHOWN.parts).reverse() : []].map((rows) => rows.map((row) => row.map(cell)));
   const [kind, noun, columns] = COLLECTIONS[type] ?? COLLECTIONS.set;
-  const omitted = all.length > first.length ? `${count(all.length - first.length)} more ${noun}s` : undefined;
-  // Another id replaces the table, which scrolls it back to the top.
-  const draw = () => Object.assign(table(kind, columns, reversed[type] ? last : first), { id: reversed[type] ? "reversed" : "" });
-  return { kind: `${kind} of ${plural(all.length, noun)}`, draw, controls: () => orderButtons(type), omitted };
+  // The collection may have shrunk since the last read.
+  paging.page = Math.min(paging.page, Math.max(0, Math.ceil(all.length / SHOWN.parts) - 1));
+  const draw = () => {
+    const start = paging.page * SHOWN.parts;
+    const rows = Array.from({ length: Math.min(SHOWN.parts, all.length - start) }, (_, row) => {
+      const index = paging.isReversed ? all.length - 1 - start - row : start + row;
+      return (type === "list" ? [index, all[index]] : [all[index]]).flat().map(cell);
+    });
+    // Another id replaces the table, which scrolls it back to the top.
+    return Object.assign(table(kind, columns, rows), { id: `page-${paging.page}-${paging.isReversed}` });
+  };
+  return { kind: `${kind} of ${plural(all.length, noun)}`, draw, controls: () => pagingControls(type, paging, all.length) };
 }
 
-/** @param {Sibling} sibling @returns {Value} */
-export function readValue(sibling) {
+/** @param {Sibling} sibling @param {Paging} paging @returns {Value} */
+export function readValue(sibling, paging) {
   const bytes = fromBase64(sibling.value_b64);
   const decoded = asText(bytes);
   const text = decoded === null || /[^\P{Cc}\t\n\r]/u.test(decoded) ? null : decoded;
   /** @type {(shown: string) => Pick<Value, "shown" | "draw">} */
   const block = (shown) => ({ shown, draw: (others) => h("pre.data", { tabindex: 0 }, marked(shown, others.map((other) => other.shown ?? ""))) });
-  if (sibling.content_type === PARTS && decoded !== null) return { sibling, bytes, text, ...parts(JSON.parse(decoded)) };
+  if (sibling.content_type === PARTS && decoded !== null) return { sibling, bytes, text, ...parts(JSON.parse(decoded), paging) };
   if (text === null) {
     const omitted = bytes.length > SHOWN.bytes ? `${size(bytes.length - SHOWN.bytes)} more` : undefined;
     return { sibling, bytes, text, kind: "Binary", ...block(hexDump(bytes)), omitted };

@@ -236,12 +236,13 @@ onPage("pages of a prefix hold each key once", async (page) => {
   await page.getByRole("link", { name: seen[50], exact: true }).waitFor();
 });
 
-onPage("a long sorted set or list is shown from either end", async (page) => {
+onPage("a long collection is paged from either end", async (page) => {
   await fetch(`${cluster.http(0)}/v1/buckets/redis-0`, { method: "PUT", body: '{"mode": "redis"}' });
   const names = Array.from({ length: 300 }, (_, number) => `p${number}`);
   for (const [type, value, [forward, backward], [first, last]] of [
     ["zset", names.map((name, score) => [name, score]), ["Lowest first", "Highest first"], [/^p00$/, /^p299299$/]],
     ["list", names, ["Head first", "Tail first"], [/^0p0$/, /^299p299$/]],
+    ["set", names, ["Ascending", "Descending"], [/^p0$/, /^p99$/]],
   ]) {
     const key = `long-${type}`;
     await cluster.put([{ bucket: "redis-0", key, value: JSON.stringify({ type, value }), content_type: "application/vnd.kvasir.parts+json" }]);
@@ -249,6 +250,9 @@ onPage("a long sorted set or list is shown from either end", async (page) => {
     await press(page, backward);
     await shows(page, ".content tr:first-child", last);
     assert.equal(await page.locator(".content tbody tr").count(), 200);
+    await press(page, "Next");
+    await shows(page, ".content tbody tr:last-child", first);
+    assert.equal(await page.locator(".content tbody tr").count(), 100);
     await press(page, forward);
     await shows(page, ".content tr:first-child", first);
   }

@@ -7,7 +7,7 @@
 //!
 //! - [`id`] and [`limits`] for identifiers and size limits.
 //! - [`version`] and [`atomic`] for the record stored under a key, and atomic operations on it.
-//! - [`redis`] for the Redis data types.
+//! - [`redis`] for the Redis data types, and [`collection`] for how large ones are kept.
 //! - [`ring`] and [`consensus`] for data placement, and how members agree on it.
 //! - [`gossip`] for membership and failure detection.
 //! - [`quorum`] for consistency levels.
@@ -19,6 +19,7 @@
 
 pub mod access;
 pub mod atomic;
+pub mod collection;
 pub mod consensus;
 pub mod date;
 pub mod flow;

@@ -15,9 +15,8 @@ pub const VALUE_DEFAULT_MAX_BYTES: usize = 1024 * 1024;
 /// The limits on values and collections cannot be configured above this.
 pub const VALUE_HARD_MAX_BYTES: usize = 16 * 1024 * 1024;
 
-/// The default size up to which clients may grow a Redis hash, set, sorted set or list. It is small
-/// because each write of an element copies the whole collection in memory.
-pub const COLLECTION_DEFAULT_MAX_BYTES: usize = 1024 * 1024;
+/// The default size up to which clients may grow a Redis hash, set, sorted set or list.
+pub const COLLECTION_DEFAULT_MAX_BYTES: usize = VALUE_HARD_MAX_BYTES;
 
 pub const CONTENT_TYPE_MAX_BYTES: usize = 255;
 

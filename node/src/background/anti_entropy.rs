@@ -21,7 +21,6 @@ use kvasir_core::merkle::{
 };
 use kvasir_core::ring::document::record::OperationKind;
 use kvasir_core::ring::{Durability, Partition};
-use kvasir_core::version::SiblingSet;
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
@@ -331,15 +330,16 @@ impl AntiEntropy {
                 ));
             }
             let key = TableKey::new(hash, &record.bucket, &record.key);
-            let set = SiblingSet::decode_shared(&record.set)
-                .map_err(|e| ExchangeError::InvalidReply(e.to_string()))?;
+            let set = self.replica.receive(&key, record.set.clone()).await;
+            let set = set.map_err(|e| ExchangeError::InvalidReply(e.to_string()))?;
+            let digest = set.digest();
             let merged =
                 self.replica.merge(&key, set, transfer.peer_generation, Durability::Group).await;
-            waiting.push((key, record, merged.map_err(|e| local_error(e.to_string()))?));
+            waiting.push((key, record, digest, merged.map_err(|e| local_error(e.to_string()))?));
         }
         drop(guard);
         let mut merged = Vec::with_capacity(waiting.len());
-        for (key, record, applied) in waiting {
+        for (key, record, digest, applied) in waiting {
             applied.durable.await.map_err(|e| local_error(e.to_string()))?;
             let local_set =
                 self.replica.read(&key).await.map_err(|e| local_error(e.to_string()))?;
@@ -347,7 +347,7 @@ impl AntiEntropy {
             merged.push(MergeOutcome {
                 sort_key,
                 changed: applied.out,
-                matches_peer: local_set.encode() == record.set,
+                matches_peer: local_set.digest() == digest,
             });
         }
         let now_ms = self.repairs.now_ms();

@@ -21,10 +21,10 @@ use futures_util::future::{LocalBoxFuture, join_all};
 use kvasir_core::hinted_handoff::HandoffProgress;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Durability;
-use kvasir_core::version::{Record, SiblingSet};
+use kvasir_core::version::{Record, SiblingSet, Trailer};
 use kvasir_storage::TableKey;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::handoff_schedule::{HandoffSchedule, RETRY_DELAY, ScanOutcome};
 use crate::batcher::{Batch, Batcher};
@@ -33,10 +33,14 @@ use crate::peer::{
 };
 use crate::planted::{Bug, is_anti_entropy_only, is_planted};
 use crate::replica::hint_store::{HintStoreEntry, HintValue, decode_fallback};
-use crate::replica::{ClusterView, FormedCluster, HintRange, HintStore, Replica, SharedView};
+use crate::replica::{
+    CachedKey, ClusterView, FormedCluster, HintRange, HintStore, Replica, SharedView, transfer,
+};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+/// For a large collection, including the waits for memory and for other transfers of it.
+const CHANGES_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of a hinted record is unknown until it is read, so few are read at a time.
 const CONCURRENT_READS: usize = 16;
 /// A pass covers many ranges, because most hold too few entries to fill a batch.
@@ -82,15 +86,32 @@ struct LoadedEntry {
 
 enum Action {
     SendFallback,
-    SendRecord { target: NodeId, route: Route, data_key: TableKey, set: Bytes },
-    DropHint { is_expired: bool },
+    SendRecord {
+        target: NodeId,
+        route: Route,
+        data_key: TableKey,
+        set: Bytes,
+    },
+    /// A large collection, which is loaded only when there is memory for it.
+    SendChanges {
+        target: NodeId,
+        route: Route,
+        data_key: TableKey,
+        bytes: usize,
+    },
+    DropHint {
+        is_expired: bool,
+    },
 }
 
 impl LoadedEntry {
     fn bytes(&self) -> usize {
-        let data =
-            if let Action::SendRecord { set, .. } = &self.action { set } else { &self.value };
-        self.key.encoded().len() + data.len()
+        self.key.encoded().len()
+            + match &self.action {
+                Action::SendRecord { set, .. } => set.len(),
+                Action::SendChanges { bytes, .. } => *bytes,
+                Action::SendFallback | Action::DropHint { .. } => self.value.len(),
+            }
     }
 }
 
@@ -226,7 +247,15 @@ impl HintedHandoff {
         let counter = match action {
             Action::SendFallback => return self.deliver_fallback(pass, &key, value).await,
             Action::SendRecord { target, route, data_key, set } => {
-                if !self.send_to_owner(pass, route, &data_key, set, target).await {
+                if self.send_to_owner(pass, route, &data_key, set, target).await.is_err() {
+                    return Ok(());
+                }
+                Some(&usage.hints_delivered)
+            }
+            Action::SendChanges { target, route, data_key, .. } => {
+                let send = Box::pin(self.send_changes(pass, route, &data_key, target));
+                if !matches!(timeout(CHANGES_TIMEOUT, send).await, Ok(Ok(()))) {
+                    pass.local_failure.set(true);
                     return Ok(());
                 }
                 Some(&usage.hints_delivered)
@@ -264,7 +293,10 @@ impl HintedHandoff {
                 self.merge_locally(key, &record.set, pass.view.generation).await
             } else {
                 pass.address(owner).is_some()
-                    && self.send_to_owner(pass, route, key, record.set.encode().into(), owner).await
+                    && self
+                        .send_to_owner(pass, route, key, record.set.encode().into(), owner)
+                        .await
+                        .is_ok()
             };
             if is_stored
                 && let Some(handoff) = pass.handoffs.borrow_mut().get_mut(key)
@@ -309,11 +341,39 @@ impl HintedHandoff {
         } else if pass.address(target).is_none() {
             return Ok(None);
         }
-        let set = self.replica.read(&data_key).await.map_err(|e| e.to_string())?.encode().into();
-        Ok(Some(Action::SendRecord { target, route, data_key, set }))
+        let stored =
+            self.replica.store().peek::<CachedKey>(&data_key).await.map_err(|e| e.to_string())?;
+        if let Some(trailer) = stored.as_ref().and_then(|stored| Trailer::of(&stored.bytes)) {
+            let bytes = trailer.stored_bytes as usize;
+            return Ok(Some(Action::SendChanges { target, route, data_key, bytes }));
+        }
+        let record = self.replica.local_record(&data_key, Ok(stored));
+        let state =
+            record.and_then(|record| Ok(record.into_state()?)).map_err(|e| e.to_string())?;
+        Ok(Some(Action::SendRecord { target, route, data_key, set: state.set.encode().into() }))
     }
 
-    /// Sends an encoded sibling set to another owner. Returns whether it is durable there.
+    /// Sends only the record's digest at first. An owner that lacks it names the versions that it has.
+    async fn send_changes(
+        &self,
+        pass: &DeliveryPass<'_>,
+        route: Route,
+        key: &TableKey,
+        owner: NodeId,
+    ) -> Result<(), Refusal> {
+        let state = self.replica.lookup(key).await?.into_state().map_err(transfer::malformed)?;
+        let send = async |message| self.exchange(pass, route, key, message, owner).await;
+        let pause = match send(transfer::encode_from(&state.set, &state.set)).await {
+            Err(Refusal::UnknownBase { known }) => {
+                self.replica.resend((key, owner), (&state.set, &known), send).await
+            }
+            done => done,
+        };
+        drop(state);
+        pass.pause_after(owner, pause).await
+    }
+
+    /// Sends an encoded sibling set to another owner. On success it is durable there.
     async fn send_to_owner(
         &self,
         pass: &DeliveryPass<'_>,
@@ -321,8 +381,21 @@ impl HintedHandoff {
         key: &TableKey,
         set: Bytes,
         owner: NodeId,
-    ) -> bool {
-        let Some(address) = pass.address(owner) else { return false };
+    ) -> Result<(), Refusal> {
+        pass.pause_after(owner, self.exchange(pass, route, key, set, owner).await).await
+    }
+
+    /// Returns the pause that the owner asks for, in milliseconds.
+    async fn exchange(
+        &self,
+        pass: &DeliveryPass<'_>,
+        route: Route,
+        key: &TableKey,
+        set: Bytes,
+        owner: NodeId,
+    ) -> Result<u64, Refusal> {
+        let unreachable = || Refusal::NotServing("the owner is unreachable".to_string());
+        let address = pass.address(owner).ok_or_else(unreachable)?;
         let (sender, reply) = oneshot::channel();
         let new = || Delivery {
             peers: self.peers.clone(),
@@ -343,22 +416,10 @@ impl HintedHandoff {
                 Some(sender),
             ));
         });
-        match reply.await {
-            Ok(Reply::HandoffStored { pause_ms }) => {
-                pass.delivered.set(true);
-                tokio::time::sleep(Duration::from_millis(pause_ms)).await;
-                true
-            }
-            Ok(Reply::Refused(Refusal::Overloaded { retry_after_ms })) => {
-                pass.failed_peers.borrow_mut().insert(owner);
-                tokio::time::sleep(Duration::from_millis(retry_after_ms.min(2_000))).await;
-                false
-            }
-            other => {
-                tracing::debug!(%owner, ?other, "hinted handoff delivery failed");
-                pass.failed_peers.borrow_mut().insert(owner);
-                false
-            }
+        match reply.await.map_err(|_| unreachable())? {
+            Reply::HandoffStored { pause_ms } => Ok(pause_ms),
+            Reply::Refused(refusal) => Err(refusal),
+            other => Err(other.unexpected()),
         }
     }
 
@@ -375,6 +436,30 @@ impl HintedHandoff {
 }
 
 impl DeliveryPass<'_> {
+    /// Records the outcome of a delivery, and pauses for as long as the owner has asked.
+    async fn pause_after(
+        &self,
+        owner: NodeId,
+        outcome: Result<u64, Refusal>,
+    ) -> Result<(), Refusal> {
+        let pause_ms = match &outcome {
+            Ok(pause_ms) => {
+                self.delivered.set(true);
+                *pause_ms
+            }
+            Err(refusal) => {
+                tracing::debug!(%owner, %refusal, "hinted handoff delivery failed");
+                self.failed_peers.borrow_mut().insert(owner);
+                let Refusal::Overloaded { retry_after_ms } = *refusal else {
+                    return outcome.map(drop);
+                };
+                retry_after_ms.min(2_000)
+            }
+        };
+        tokio::time::sleep(Duration::from_millis(pause_ms)).await;
+        outcome.map(drop)
+    }
+
     /// Schedules a retry, so that a full or briefly failing disk does not strand an entry.
     fn fail(&self, error: &str) {
         self.local_failure.set(true);

@@ -20,7 +20,6 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
 use kvasir_core::ring::{Document, Durability, Partition};
-use kvasir_core::version::SiblingSet;
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
@@ -280,8 +279,8 @@ impl PartitionStreamer {
                     "a key is outside the partition".to_string(),
                 ));
             }
-            let set = SiblingSet::decode_shared(&set)
-                .map_err(|e| StreamError::InvalidChunk(e.to_string()))?;
+            let set = self.replica.receive(&key, set).await;
+            let set = set.map_err(|e| StreamError::InvalidChunk(e.to_string()))?;
             // Pass the current generation, which is never rejected as too old. That is safe because
             // reclaim erases nothing in a moving partition.
             let generation = self.views.load().generation;

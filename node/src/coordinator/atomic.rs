@@ -24,9 +24,7 @@ use super::worker::memory::Reservation;
 use super::worker::metrics::Metrics;
 use super::worker::plan::Plan;
 use super::worker::queue::Job;
-use super::write::commands::{
-    RESULTS_MAX_BYTES, are_light, entries, execute_sliced, results_too_large,
-};
+use super::write::commands::{RESULTS_MAX_BYTES, are_light_on, execute_sliced, results_too_large};
 use super::write::{put, update};
 use crate::replica::{SetSize, WriteContent};
 use crate::time_slice::in_turn;
@@ -59,6 +57,8 @@ pub(crate) struct DraftRunner<'a, 'pool> {
     pub memory: &'a mut Reservation<'pool>,
     /// Whether the record is so large that even a simple request is costly.
     pub is_large: bool,
+    /// How much of the key is in the cache, and so needs no reservation.
+    pub cached_bytes: usize,
     pub clock: ScriptClock,
     pub result_bytes: usize,
 }
@@ -104,7 +104,7 @@ impl DraftRunner<'_, '_> {
         draft: &Draft,
     ) -> Result<(Option<RedisKey>, InlineVec<OpResult>), AbortReason> {
         let (worker, plan, now_ms) = (self.worker, self.plan, draft.params().now_ms);
-        let is_light = !self.is_large && are_light(commands, entries(draft.set()));
+        let is_light = !self.is_large && are_light_on(commands, draft.set(), self.cached_bytes > 0);
         let begin = || {
             let changed = |command: &KeyCommand| matches!(&command.op, KeyOp::RequireUnchanged(watched) if !is_unchanged(plan, draft.set(), watched));
             let watches =
@@ -147,14 +147,15 @@ impl DraftRunner<'_, '_> {
     /// Reserves memory for the key, and for a request whose results take `bytes` so far.
     fn reserve_memory(&mut self, key: &RedisKey, bytes: usize) -> Result<(), AbortReason> {
         let results = self.result_bytes + bytes;
+        let needed = key.bytes().saturating_sub(self.cached_bytes) + results;
         if bytes > RESULTS_MAX_BYTES {
             Err(results_too_large().into())
         } else if results > RESULTS_MAX_BYTES && bytes > SMALL_RESULTS_BYTES {
             Err(RequestError::Overloaded { retry_after_ms: 100 }.into())
-        } else if self.memory.try_grow(key.bytes() + results) {
+        } else if self.memory.try_grow(needed) {
             Ok(())
         } else {
-            Err(AbortReason::NeedsMemory(key.bytes() + results))
+            Err(AbortReason::NeedsMemory(needed))
         }
     }
 }

@@ -7,8 +7,6 @@ pub(super) mod repair;
 
 use std::rc::Rc;
 
-use kvasir_core::redis::LazySet;
-
 use super::quorum::Stop;
 use super::request::Responders;
 use super::request::error::RequestError;
@@ -32,7 +30,7 @@ pub(super) async fn read_with(
     options: &QuorumOptions,
     known: Option<KnownDigest>,
 ) -> Result<ReadResult, RequestError> {
-    match attempt(worker, plan, options, Prior { known, corrupt: &[] }).await {
+    match attempt(worker, plan, options, Prior { known, ..Prior::default() }).await {
         Ok(read) => Ok(read),
         Err(unfinished) => Box::pin(finish(worker, plan.clone(), options, unfinished)).await,
     }
@@ -48,18 +46,15 @@ pub(super) async fn finish(
     loop {
         let stop = match unfinished {
             Unfinished::Stopped(stop) => stop,
+            Unfinished::Large => Stop::Replan(plan.view.epoch()),
             Unfinished::Corrupt(node) => {
                 corrupt.push(node);
                 Stop::Replan(plan.view.epoch())
             }
             Unfinished::NeedsRepair(found) => {
-                let (set, replies, tally) = *found;
-                match read_repair::repair(worker, &plan, set, (&replies, &tally), options).await {
-                    Ok((set, agreed)) => {
-                        let (set, responders) =
-                            (LazySet::Decoded(set), Responders::from_tally(&tally));
-                        return Ok(ReadResult { set, agreed, responders });
-                    }
+                let responders = Responders::from_tally(&found.tally);
+                match read_repair::repair(worker, &plan, *found, options).await {
+                    Ok((state, agreed)) => return Ok(ReadResult { state, agreed, responders }),
                     Err(stop) => stop,
                 }
             }
@@ -69,7 +64,9 @@ pub(super) async fn finish(
             Stop::Replan(epoch) => worker.replan(&plan, epoch, options.deadline).await?,
         };
         unfinished =
-            match attempt(worker, &plan, options, Prior { known: None, corrupt: &corrupt }).await {
+            match attempt(worker, &plan, options, Prior { corrupt: &corrupt, ..Prior::default() })
+                .await
+            {
                 Ok(read) => return Ok(read),
                 Err(unfinished) => unfinished,
             };

@@ -189,9 +189,9 @@ impl GetOutcome {
     /// large.
     pub async fn process<T>(&self, deadline: Instant, work: impl FnOnce(&Self) -> T) -> T {
         let siblings = self.set.siblings();
-        let bytes =
-            || siblings.values().filter_map(|sibling| sibling.payload.value()).map(Bytes::len);
-        match siblings.len() > LARGE_SIBLINGS || bytes().sum::<usize>() > LARGE_BYTES {
+        match siblings.len() + self.set.increments().runs().len() > LARGE_SIBLINGS
+            || siblings.summary().value_bytes > LARGE_BYTES
+        {
             true => Box::pin(time_slice::in_turn(deadline, || work(self))).await,
             false => work(self),
         }

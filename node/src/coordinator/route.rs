@@ -6,6 +6,7 @@ mod delegate;
 pub mod flat_result;
 pub(super) mod forward;
 pub(super) mod keys;
+mod query;
 pub(super) mod retried_put;
 pub mod wire;
 
@@ -51,8 +52,8 @@ async fn coordinate_get(
     get: &GetRequest,
 ) -> Result<GetOutcome, RequestError> {
     let options = plan.read_options(get.r, get.sloppy, get.deadline);
-    let ReadResult { set, agreed, responders } = read(worker, plan, &options).await?;
-    let set = set.decode()?;
+    let ReadResult { state, agreed, responders } = read(worker, plan, &options).await?;
+    let set = state.set;
     let token = plan.read_token(&set);
     let (conflict_mode, replicas, now_ms) =
         (plan.conflict_mode(), plan.replicas(), plan.now_ms(&worker.replica));

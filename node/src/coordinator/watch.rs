@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
-use kvasir_core::version::{Context, SiblingSet};
+use kvasir_core::version::Context;
 use tokio::time::{Instant, timeout_at};
 
 use super::messages::fetch::{Fetch, ReplicaVersion};
@@ -123,7 +123,7 @@ async fn join_contexts(worker: &Worker, plan: &Rc<Plan>, nodes: &[NodeId], merge
         if plan.owner(node).is_none() {
             worker.fetch_fallback(plan, node, inbox.responder());
         } else if node != plan.view.me {
-            worker.send(plan, node, Fetch::Record, inbox.responder());
+            worker.send(plan, node, Fetch::Record(worker.known_versions(plan)), inbox.responder());
         } else if let Some(version) = worker.fetch_local(plan, || inbox.responder()) {
             inbox.responder().respond(node, version);
         }
@@ -134,7 +134,7 @@ async fn join_contexts(worker: &Worker, plan: &Rc<Plan>, nodes: &[NodeId], merge
     {
         let Response::Done(version) = response else { continue };
         awaited -= 1;
-        let set = version.ok().and_then(|version| SiblingSet::decode_shared(&version.set?).ok());
+        let set = version.ok().and_then(|version| Some(version.set?.decode().ok()?.set));
         // A node that has not learned of a clear yet still returns the old record.
         if let Some(set) = set.filter(|set| set.incarnation() >= plan.incarnation()) {
             merged.join(set.context());

@@ -1,6 +1,5 @@
 //! The state that the requests of one worker thread share, and the functions that plan them.
 
-pub(super) mod contention;
 pub(super) mod latency;
 pub(super) mod lease_table;
 pub(super) mod memory;
@@ -9,6 +8,7 @@ pub(super) mod peer_clocks;
 pub(super) mod placement;
 pub(super) mod plan;
 pub(super) mod queue;
+pub(super) mod recent_keys;
 pub(super) mod script_cache;
 pub(super) mod shared_reads;
 pub(super) mod silence;
@@ -34,7 +34,6 @@ use crate::planted::{Bug, is_planted};
 use crate::replica::view::EntryMismatch;
 use crate::replica::{Acceptor, ClusterView, EntryGuard, HintStore, Replica, SharedView, Watches};
 use crate::suspension::Suspensions;
-use contention::ContendedKeys;
 use latency::{Latencies, SLOW};
 use lease_table::LeaseTable;
 use memory::MemoryPool;
@@ -43,6 +42,7 @@ use peer_clocks::{PeerClocks, SteadyClock};
 use placement::{Placement, PlacementCache};
 use plan::Plan;
 use queue::Queues;
+use recent_keys::RecentKeys;
 use script_cache::ScriptCache;
 use shared_reads::SharedReads;
 use silence::SilentPeers;
@@ -68,6 +68,8 @@ pub struct Worker {
     pub batcher: Rc<Batcher>,
     pub placements: Rc<RefCell<PlacementCache>>,
     pub shared_reads: Rc<SharedReads>,
+    /// The keys of other owners that were found to be large collections.
+    pub large_keys: Rc<RecentKeys>,
     /// Shared by all workers.
     pub serial: Arc<SerialState>,
     /// Shared by all workers.
@@ -87,7 +89,8 @@ pub struct SerialState {
     pub steady_clock: SteadyClock,
     pub(super) queues: Queues,
     pub(super) leases: LeaseTable,
-    pub(super) contended: ContendedKeys,
+    /// The keys whose lease this node had to wait for.
+    pub(super) contended: RecentKeys,
     /// For the values and results of atomic rounds.
     pub(super) round_memory: MemoryPool,
     /// For the results of non-atomic commands.
@@ -107,7 +110,7 @@ impl SerialState {
             steady_clock: SteadyClock::start(),
             queues: Queues::new(random),
             leases: LeaseTable::default(),
-            contended: ContendedKeys::default(),
+            contended: RecentKeys::default(),
             // This counts each value once, although a Paxos round holds about six copies.
             round_memory: MemoryPool::new(32 << 20),
             result_memory: MemoryPool::new(64 << 20),

@@ -17,12 +17,12 @@ pub(super) mod update;
 use std::cell::LazyCell;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use kvasir_core::quorum::{LevelError, QuorumTally};
-use kvasir_core::version::{Outranked, SiblingSet};
+use kvasir_core::version::Outranked;
 use kvasir_storage::Applied;
 use tokio::time::{Instant, timeout_at};
 
+use super::messages::catch_up::Outgoing;
 use super::messages::inbox::Inbox;
 use super::messages::replicate::{StoreAck, SyncTicket, WritePurpose};
 use super::quorum::witnesses::Witnesses;
@@ -33,7 +33,6 @@ use super::worker::Worker;
 use super::worker::metrics::Metrics;
 use super::worker::placement::Owner;
 use super::worker::plan::{Plan, QuorumOptions};
-use crate::peer::Delta;
 use crate::planted::{Bug, is_planted};
 use crate::replica::local::flatten_update;
 use crate::replica::{LocalWrite, WriteIntent};
@@ -43,7 +42,6 @@ const ROUNDS_MAX: u32 = 4;
 
 /// A write that reached its consistency level.
 pub(super) struct CompletedWrite {
-    /// Its record is empty without [`QuorumOptions::keeps_record`].
     pub local_write: LocalWrite,
     tally: QuorumTally,
     outranked: StoreAck,
@@ -118,10 +116,12 @@ async fn round(
         replication.durable = Some(applied.durable);
         applied.out
     };
-    if !options.keeps_record {
-        local_write.record = Bytes::new();
-    }
-    let tally = replication.finish(plan, &local_write.delta, now).await?;
+    let whole = local_write.base.take().map(|base| (base, Rc::new(local_write.delta.clone())));
+    let delta = || match &whole {
+        Some((base, record)) => Outgoing::from_base(base, record, options.durability),
+        None => Outgoing::new(&local_write.delta, options.durability),
+    };
+    let tally = replication.finish(plan, &delta, now).await?;
     Ok(CompletedWrite { local_write, tally, outranked: replication.outranked })
 }
 
@@ -129,12 +129,12 @@ async fn round(
 pub(super) async fn merge(
     worker: &Worker,
     plan: Rc<Plan>,
-    set: &SiblingSet,
+    set: &Outgoing,
     options: &QuorumOptions,
 ) -> Result<QuorumTally, RequestError> {
     let mut replication =
         Replication { worker, options, blind: false, durable: None, outranked: None };
-    replication.finish(plan, set, Instant::now()).await
+    replication.finish(plan, &|| set.clone(), Instant::now()).await
 }
 
 /// Assigns the dot and stores the write locally. Until then a stale plan can simply be replaced.
@@ -216,14 +216,14 @@ impl Replication<'_> {
     async fn finish(
         &mut self,
         mut plan: Rc<Plan>,
-        set: &SiblingSet,
+        delta: &dyn Fn() -> Outgoing,
         now: Instant,
     ) -> Result<QuorumTally, RequestError> {
         let (worker, options) = (self.worker, self.options);
         let mut tally = plan.write_tally(options.level)?;
         loop {
             let mut quorum = Quorum::broadcast(&worker.views, &plan, tally, options, now);
-            let epoch = match self.run(&plan, set, &mut quorum).await {
+            let epoch = match self.run(&plan, delta, &mut quorum).await {
                 Ok(()) => return Ok(quorum.tally),
                 Err(Stop::Failed(error)) => return Err(error.after_stored_round(1)),
                 Err(Stop::Replan(epoch)) => epoch,
@@ -244,11 +244,10 @@ impl Replication<'_> {
     async fn run(
         &mut self,
         plan: &Rc<Plan>,
-        set: &SiblingSet,
+        delta: &dyn Fn() -> Outgoing,
         quorum: &mut Quorum<'_>,
     ) -> Result<(), Stop> {
-        let (worker, durability) = (self.worker, self.options.durability);
-        let delta = LazyCell::new(|| Delta { set: set.encode().into(), durability });
+        let (worker, delta) = (self.worker, LazyCell::new(delta));
         let inbox = Inbox::new(self.options.deadline);
         self.send(plan, || &*delta, quorum, &inbox)?;
         let mut witnesses = if self.blind {
@@ -309,7 +308,7 @@ impl Replication<'_> {
     fn send<'d>(
         &mut self,
         plan: &Rc<Plan>,
-        delta: impl Fn() -> &'d Delta,
+        delta: impl Fn() -> &'d Outgoing,
         quorum: &mut Quorum<'_>,
         inbox: &Inbox<StoreAck>,
     ) -> Result<(), LevelError> {

@@ -44,7 +44,7 @@ pub struct Bounds {
     pub descriptors: u64,
     /// Memory in bytes, by component. Excludes the allocator's overhead, the binary and responses
     /// that are being built.
-    pub memory: [(&'static str, u64); 9],
+    pub memory: [(&'static str, u64); 10],
 }
 
 impl Bounds {
@@ -155,6 +155,7 @@ pub fn all(config: &Config, workers: u64, members: u64) -> Bounds {
             ("engine", engine),
             ("stand_ins", hint_store),
             ("tree", tree),
+            ("collections", config.redis.collection_cache_bytes() as u64),
             ("bodies", body_bytes),
             ("answers", response_bytes),
             (

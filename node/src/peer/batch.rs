@@ -8,7 +8,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 use kvasir_core::ring::Durability;
 use kvasir_core::ring::document::check::MAX_REPLICATION;
-use kvasir_core::version::Ballot;
+use kvasir_core::version::{Ballot, Digest};
 use kvasir_storage::TableKey;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de};
 
@@ -21,6 +21,8 @@ pub const BATCH_KEYS_MAX: usize = 1024;
 pub const BATCH_BYTES: usize = 1 << 20;
 /// Maximum owners that a write is relayed to. A moving replica has two: its old and new owner.
 pub const RELAY_MAX: usize = 2 * MAX_REPLICATION as usize;
+/// Maximum versions of a large collection that a message names.
+pub const OFFER_MAX: usize = 128;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BatchItem {
@@ -84,6 +86,17 @@ pub enum Operation {
         early_ms: u32,
         deadline_ms: u64,
     },
+    /// Like `Read`, but return a large collection only as its changes since one of these versions.
+    /// This and the following are since feature level 9.
+    ReadChanges(Vec<Digest>),
+    /// Like `Prepare`, or with a `requester` like `AcquireAndRead`, but reply as to `ReadChanges`.
+    PrepareChanges {
+        ballot: Ballot,
+        known: Vec<Digest>,
+        requester: Option<LeaseHolder>,
+    },
+    /// Coordinate a read with these encoded Redis commands, and return their results.
+    Query(Bytes),
 }
 
 /// Identifies a coordinator's batch of atomic requests that holds or requests a key's lease.
@@ -118,7 +131,7 @@ impl LeaseOperation {
 /// A change to replicate.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delta {
-    /// An encoded sibling set.
+    /// An encoded sibling set, or since feature level 9 a catch-up.
     pub set: Bytes,
     /// The durability that the acknowledgement guarantees.
     pub durability: Durability,
@@ -134,7 +147,27 @@ pub struct DigestOffer {
 
 impl Operation {
     pub fn is_read_only(&self) -> bool {
-        matches!(self, Self::Read | Self::ReadDigest(_) | Self::ReadFallback | Self::Watch { .. })
+        matches!(
+            self,
+            Self::Read
+                | Self::ReadDigest(_)
+                | Self::ReadFallback
+                | Self::Watch { .. }
+                | Self::ReadChanges(_)
+                | Self::Query(_)
+        )
+    }
+
+    /// Replaces the record of an operation that carries one.
+    #[must_use]
+    pub fn with_record(mut self, record: Bytes) -> Self {
+        if let Self::Write(Delta { set, .. })
+        | Self::Relay { delta: Delta { set, .. }, .. }
+        | Self::Accept(set) = &mut self
+        {
+            *set = record;
+        }
+        self
     }
 }
 
@@ -145,6 +178,11 @@ pub(super) fn check(items: &[BatchItem]) -> Result<(), BodyError> {
         check_length("key", key.key(), KEY_MAX_BYTES)?;
         if let Operation::Relay { others, .. } = operation {
             check_length("owners", others, RELAY_MAX)?;
+        }
+        if let Operation::ReadChanges(known) | Operation::PrepareChanges { known, .. } = operation
+            && !known.is_empty()
+        {
+            check_length("versions", known, OFFER_MAX)?;
         }
     }
     Ok(())

@@ -35,7 +35,7 @@ mod stats;
 
 pub use batch::{
     BATCH_BYTES, BATCH_KEYS_MAX, BatchItem, Delta, DigestOffer, LeaseHolder, LeaseOperation,
-    Operation,
+    OFFER_MAX, Operation,
 };
 pub use batch_call::BatchCall;
 pub use body::{BodyError, encode};

@@ -1,6 +1,7 @@
 //! Errors that a peer replies with. The order of variants is the wire format.
 
 use bytes::Bytes;
+use kvasir_core::version::Digest;
 use serde::{Deserialize, Serialize};
 
 /// Why a node did not complete a request. Nothing was applied, unless the variant says so.
@@ -65,6 +66,10 @@ pub enum Refusal {
     /// A higher ballot may have been promised. Retry with a round above `round`.
     #[error("a ballot up to round {round} was promised")]
     Preempted { round: u64 },
+    /// A large collection cannot be sent as changes, for lack of a common version. Retry with one
+    /// of the `known` ones, or with the whole record. Since feature level 9.
+    #[error("the replicas have no version of the collection in common")]
+    UnknownBase { known: Vec<Digest> },
 }
 
 impl Refusal {

@@ -9,7 +9,7 @@ use kvasir_core::merkle::{KeyRecord, MerkleReply, MerkleRequest, RangeDigests, S
 use kvasir_core::ring::{Durability, Partition, Ring};
 use kvasir_storage::TableKey;
 
-use super::{PeerService, RequestOrigin, decode_set, not_formed};
+use super::{PeerService, RequestOrigin, not_formed};
 use crate::peer::{Refusal, Reply};
 use crate::replica::{EntryGuard, ReplicaRole, compare};
 
@@ -79,7 +79,9 @@ impl PeerService {
         // Everything is checked before anything is merged.
         for record in &sets {
             bytes += record.bytes() as u64;
-            decoded.push((checked_key(ring, partition, record)?, decode_set(&record.set)?));
+            let key = checked_key(ring, partition, record)?;
+            let set = self.worker.replica.receive(&key, record.set.clone()).await?;
+            decoded.push((key, set));
         }
         let (mut syncs, mut changed) = (Vec::with_capacity(decoded.len()), Vec::new());
         for (index, (key, set)) in (0..).zip(decoded) {

@@ -18,20 +18,22 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{self, FuturesUnordered, Stream, StreamExt};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Durability;
-use kvasir_core::version::{Ballot, Outranked};
-use kvasir_storage::{Applied, ReadError, TableKey, Ticket, WriteError};
+use kvasir_core::version::{Ballot, Digest, Outranked, SiblingSet};
+use kvasir_storage::{Applied, TableKey, WriteError};
 use tokio::time::Instant;
 
 use super::forwarded::Forwarded;
-use super::{DOCUMENT_WAIT, PeerService, decode_set, not_formed};
+use super::{DOCUMENT_WAIT, PeerService, not_formed};
 use crate::batcher::run_now;
 use crate::peer::{
     BatchItem, Delta, LeaseHolder, Operation, Refusal, Replies, Reply, RequestHead, Route,
 };
-use crate::replica::local::{UpdateResult, flatten_update};
-use crate::replica::{ClusterView, EntryGuard, FormedCluster, ReplicaRole};
+use crate::replica::local::flatten_update;
+use crate::replica::{ClusterView, EntryGuard, FormedCluster, LocalError, ReplicaRole, transfer};
 
 type Write = Applied<Option<Outranked>>;
+/// The outcome of a write, or else the rest of it if it has to wait.
+type StartedWrite<'a> = Result<Result<Write, Refusal>, LocalBoxFuture<'a, Result<Write, Refusal>>>;
 
 /// How far an operation got without waiting.
 enum OperationState<'a> {
@@ -136,8 +138,13 @@ impl PeerService {
         let keys = |skip: fn(&Operation) -> bool| {
             items.iter().filter(move |item| !skip(&item.operation)).map(|item| &item.key)
         };
-        keys(|operation| matches!(operation, Operation::Read | Operation::ReadDigest(None)))
-            .for_each(|key| replica.merkle().tree().prefetch(key.hash()));
+        keys(|operation| {
+            matches!(
+                operation,
+                Operation::Read | Operation::ReadDigest(None) | Operation::ReadChanges(_)
+            )
+        })
+        .for_each(|key| replica.merkle().tree().prefetch(key.hash()));
         replica.store().prefetch(keys(|operation| {
             matches!(
                 operation,
@@ -190,19 +197,15 @@ impl<'a> BatchScope<'a> {
                 worker.replica.merkle().lookups_avoided.fetch_add(1, Relaxed);
                 OperationState::Done(Reply::Digest(Some(offer.digest)))
             }
-            Operation::ReadDigest(_) => self.read(key, false)?,
-            Operation::Read => self.read(key, true)?,
+            Operation::ReadDigest(_) => self.read_digest(key)?,
+            Operation::Read => self.read(key, None)?,
+            Operation::ReadChanges(known) => self.read(key, Some(known))?,
+            Operation::Query(commands) => run(worker.serve_query(key, commands, deadline)),
             Operation::ReadFallback => run(async move {
                 let set = worker.hint_store.read(&key).await?;
                 Ok(Reply::Set(set.encode().into()))
             }),
-            Operation::Write(delta) => match self.apply(&key, &delta)?.try_take() {
-                Ok(updated) => OperationState::Logged(flatten_update(updated)?),
-                Err(ticket) => {
-                    let write = self.clone().applied(ticket);
-                    run(async move { Ok(synced(write.await?).await) })
-                }
-            },
+            Operation::Write(delta) => logged(self.apply(&key, &delta))?,
             Operation::WriteFallback(Delta { set, durability }) => run(async move {
                 let merged =
                     worker.hint_store.merge(&key, decode_set(&set)?, generation, durability);
@@ -210,9 +213,9 @@ impl<'a> BatchScope<'a> {
             }),
             Operation::Relay { delta, others, ack_at_majority } => {
                 let plan = worker.plan_relay(&key, route, generation, &others)?;
-                let write = self.clone().applied(self.apply(&key, &delta)?);
+                let write = self.apply(&key, &delta);
                 run(async move {
-                    let (write, to) = (write.await?, (&others[..], ack_at_majority));
+                    let (write, to) = (finish(write).await?, (&others[..], ack_at_majority));
                     Ok(Reply::Relayed(worker.relay(&plan, &delta, write, to, deadline).await))
                 })
             }
@@ -223,11 +226,13 @@ impl<'a> BatchScope<'a> {
             Operation::CoordinateBy { request, as_fallback, early_ms, deadline_ms } => {
                 run(forwarded(request, as_fallback, early_ms).serve_by(worker, deadline_ms))
             }
-            Operation::Prepare(ballot) => start(self.clone().prepare(key, ballot))?,
-            Operation::Accept(proposal) => match run_now(self.clone().accept(key, proposal)) {
-                Ok(write) => OperationState::Logged(write?),
-                Err(write) => run(async move { Ok(synced(write.await?).await) }),
-            },
+            Operation::Prepare(ballot) => start(self.clone().prepare(key, ballot, None))?,
+            Operation::PrepareChanges { ballot, known, requester } => {
+                self.acquire_and_read(key, requester, (Some(ballot), Some(known)))?
+            }
+            Operation::Accept(proposal) => {
+                logged(run_now(self.clone().accept(key, proposal)).map_err(|rest| rest as _))?
+            }
             Operation::Watch { for_ms } => {
                 worker.serve_watch(key.hash(), self.from, Duration::from_millis(for_ms.into()))?;
                 OperationState::Done(Reply::Applied)
@@ -236,7 +241,7 @@ impl<'a> BatchScope<'a> {
                 start(async move { Ok(Reply::Lease(worker.serve_lease(&key, lease).await)) })?
             }
             Operation::AcquireAndRead { requester, ballot } => {
-                self.acquire_and_read(key, requester, ballot)?
+                self.acquire_and_read(key, Some(requester), (ballot, None))?
             }
         })
     }
@@ -247,10 +252,9 @@ impl<'a> BatchScope<'a> {
         set: Bytes,
     ) -> Result<OperationState<'a>, Refusal> {
         let (handler, bytes) = (self.handler, key.bucket().len() + key.key().len() + set.len());
-        let write =
-            self.clone().applied(self.apply(key, &Delta { set, durability: Durability::Group })?);
+        let write = self.apply(key, &Delta { set, durability: Durability::Group });
         Ok(run(async move {
-            synced(write.await?).await.into_write_result()?;
+            synced(finish(write).await?).await.into_write_result()?;
             Ok(Reply::HandoffStored { pause_ms: handler.pace_handoff(bytes) })
         }))
     }
@@ -258,31 +262,34 @@ impl<'a> BatchScope<'a> {
     fn acquire_and_read(
         self: &Rc<Self>,
         key: TableKey,
-        requester: LeaseHolder,
-        ballot: Option<Ballot>,
+        requester: Option<LeaseHolder>,
+        (ballot, known): (Option<Ballot>, Option<Vec<Digest>>),
     ) -> Result<OperationState<'a>, Refusal> {
-        let holder = self.handler.worker.try_grant_lease(&key, requester, None);
+        let holder = requester.map(|one| self.handler.worker.try_grant_lease(&key, one, None));
         match ballot {
-            _ if holder != requester => Ok(OperationState::Done(Reply::Lease(Some(holder)))),
-            Some(ballot) => start(self.clone().prepare(key, ballot)),
-            None => self.read(key, false),
+            _ if holder != requester => Ok(OperationState::Done(Reply::Lease(holder))),
+            Some(ballot) => start(self.clone().prepare(key, ballot, known)),
+            None => self.read_digest(key),
         }
     }
 
-    async fn prepare(self: Rc<Self>, key: TableKey, ballot: Ballot) -> Result<Reply, Refusal> {
+    async fn prepare(
+        self: Rc<Self>,
+        key: TableKey,
+        ballot: Ballot,
+        known: Option<Vec<Digest>>,
+    ) -> Result<Reply, Refusal> {
         self.view.check_can_vote()?;
-        Ok(Reply::Set(self.handler.worker.serial.acceptor.prepare(&key, ballot).await?))
+        let worker = &self.handler.worker;
+        let record = worker.serial.acceptor.prepare(&key, ballot).await?;
+        worker.replica.encode_reply(record, known.as_deref()).await.map(Reply::Set)
     }
 
     async fn accept(self: Rc<Self>, key: TableKey, proposal: Bytes) -> Result<Write, Refusal> {
         self.view.check_can_vote()?;
-        let accepted = self
-            .handler
-            .worker
-            .serial
-            .acceptor
-            .accept(&key, &proposal, self.head.generation)
-            .await?;
+        let worker = &self.handler.worker;
+        let proposal = worker.replica.receive(&key, proposal).await?;
+        let accepted = worker.serial.acceptor.accept(&key, proposal, self.head.generation).await?;
         Ok(Applied { out: None, durable: accepted.durable })
     }
 
@@ -293,7 +300,10 @@ impl<'a> BatchScope<'a> {
         let role = match operation {
             Operation::Read
             | Operation::ReadDigest(_)
+            | Operation::ReadChanges(_)
+            | Operation::Query(_)
             | Operation::Prepare(_)
+            | Operation::PrepareChanges { .. }
             | Operation::AcquireAndRead { .. } => ReplicaRole::Read,
             Operation::Write(_)
             | Operation::Relay { .. }
@@ -323,12 +333,14 @@ impl<'a> BatchScope<'a> {
         if operation.is_read_only() { Ok(()) } else { self.membership.clone() }
     }
 
-    fn read(self: &Rc<Self>, key: TableKey, full_set: bool) -> Result<OperationState<'a>, Refusal> {
+    fn read_digest(self: &Rc<Self>, key: TableKey) -> Result<OperationState<'a>, Refusal> {
         let (scope, replica) = (self.clone(), &self.handler.worker.replica);
-        let ticket = replica.store().get(&key);
-        let reply = move |found: Result<Option<Bytes>, ReadError>| {
-            let set = replica.encoded_set(&key, found)?;
-            Ok(if full_set { Reply::Set(set) } else { Reply::Digest(scope.formed.digest(&set)) })
+        let ticket = replica.store().peek(&key);
+        let reply = move |found| {
+            let record = replica.local_record(&key, found)?;
+            Ok(Reply::Digest(
+                scope.formed.digest(record.compared_bytes().map_err(LocalError::from)?),
+            ))
         };
         match ticket.try_take() {
             Ok(found) => reply(found).map(OperationState::Done),
@@ -336,25 +348,66 @@ impl<'a> BatchScope<'a> {
         }
     }
 
-    fn apply(
-        &self,
-        key: &TableKey,
-        delta: &Delta,
-    ) -> Result<Ticket<UpdateResult<Option<Outranked>>>, Refusal> {
-        Ok(self.handler.worker.replica.begin_apply(
-            key,
-            decode_set(&delta.set)?,
-            self.head.generation,
-            delta.durability,
-        ))
+    fn read(
+        self: &Rc<Self>,
+        key: TableKey,
+        known: Option<Vec<Digest>>,
+    ) -> Result<OperationState<'a>, Refusal> {
+        let (scope, replica) = (self.clone(), &self.handler.worker.replica);
+        match replica.lookup_cached(&key).transpose()? {
+            Some(record) if record.cached().is_none() => Ok(OperationState::Done(Reply::Set(
+                record.into_encoded().map_err(LocalError::from)?,
+            ))),
+            _ => start(async move {
+                let record = replica.load(&key).await?;
+                drop(scope);
+                replica.encode_reply(record, known.as_deref()).await.map(Reply::Set)
+            }),
+        }
     }
 
-    /// Awaits the write, keeping the scope alive until the write is visible.
-    async fn applied(
-        self: Rc<Self>,
-        ticket: Ticket<UpdateResult<Option<Outranked>>>,
-    ) -> Result<Write, Refusal> {
-        Ok(flatten_update(ticket.await)?)
+    /// Starts a write. The scope stays alive until the write is visible.
+    fn apply(self: &Rc<Self>, key: &TableKey, delta: &Delta) -> StartedWrite<'a> {
+        let (scope, replica, durability) =
+            (self.clone(), &self.handler.worker.replica, delta.durability);
+        let generation = self.head.generation;
+        if transfer::is_large(&delta.set) {
+            let (key, message) = (key.clone(), delta.set.clone());
+            let write = run_now(async move {
+                let (_scope, set) = (scope, replica.receive(&key, message).await?);
+                Ok(replica.apply(&key, set, generation, durability).await?)
+            });
+            return write.map_err(|rest| rest as _);
+        }
+        let set = match decode_set(&delta.set) {
+            Ok(set) => set,
+            Err(refusal) => return Ok(Err(refusal)),
+        };
+        match replica.begin_apply(key, set, generation, durability).try_take() {
+            Ok(updated) => Ok(flatten_update(updated).map_err(Refusal::from)),
+            Err(ticket) => Err(Box::pin(async move {
+                let _scope = scope;
+                Ok(flatten_update(ticket.await)?)
+            })),
+        }
+    }
+}
+
+fn decode_set(bytes: &Bytes) -> Result<SiblingSet, Refusal> {
+    SiblingSet::decode_shared(bytes).map_err(transfer::malformed)
+}
+
+async fn finish(write: StartedWrite<'_>) -> Result<Write, Refusal> {
+    match write {
+        Ok(done) => done,
+        Err(rest) => rest.await,
+    }
+}
+
+fn logged(write: StartedWrite<'_>) -> Result<OperationState<'_>, Refusal> {
+    match write {
+        Ok(done) => done.map(OperationState::Logged),
+        Err(rest) => Ok(run(async move { Ok(synced(rest.await?).await) })),
     }
 }
 

@@ -8,7 +8,7 @@ use kvasir_core::gossip::MemberStatus;
 use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::reclaim::{FallbackReport, MemberReport};
 use kvasir_core::ring::Durability;
-use kvasir_core::version::{Actor, Context, Record, Sibling, Timestamp};
+use kvasir_core::version::{Actor, Context, Record, Sibling, SiblingSet, Timestamp};
 use kvasir_storage::TableKey;
 use tokio::task::LocalSet;
 

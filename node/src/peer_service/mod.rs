@@ -22,7 +22,6 @@ use kvasir_core::merkle::Subtree;
 use kvasir_core::reclaim::{PROTOCOL, ReclaimRequest};
 use kvasir_core::ring::Partition;
 use kvasir_core::usage::UsageQuery;
-use kvasir_core::version::SiblingSet;
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
@@ -334,10 +333,6 @@ fn unrouted() -> Refusal {
 
 fn not_formed() -> Refusal {
     Refusal::NotServing("this node is not part of a cluster yet".to_string())
-}
-
-fn decode_set(bytes: &Bytes) -> Result<SiblingSet, Refusal> {
-    SiblingSet::decode_shared(bytes).map_err(|e| Refusal::Malformed(format!("record: {e}")))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use kvasir_core::ring::{
     BucketSettings, Document, Durability, Member, MemberState, NewCluster, SealedDocument,
     TokenSecret,
 };
-use kvasir_core::version::{Actor, Context, DotAllocator, Sibling, Timestamp};
+use kvasir_core::version::{Actor, Context, DotAllocator, Sibling, SiblingSet, Timestamp};
 use kvasir_storage::{MemoryDisk, NoObserver, Observer, Store, StoreOptions, TableKey, Threads};
 use tokio::task::LocalSet;
 
@@ -114,6 +114,7 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> PeerServi
         batcher: Rc::default(),
         placements: Rc::default(),
         shared_reads: Rc::default(),
+        large_keys: Rc::default(),
         fetch_document: Rc::new(|_, _| {}),
         serial: Arc::new(serial(&replica)),
         interpreter: Rc::new(crate::edge::redis::lua::LuaEngine::new(1_000, Arc::default())),

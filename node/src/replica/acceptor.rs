@@ -8,10 +8,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 use kvasir_core::atomic::{Promises, VoteRejection};
 use kvasir_core::version::{Ballot, Record, SiblingSet};
-use kvasir_storage::{Applied, Change, Durability, OpenError, TableKey};
+use kvasir_storage::{Applied, Durability, OpenError, Stored, TableKey};
 
+use super::cached::{CachedKey, OldRecord};
 use super::error::LocalError;
-use super::local::{Replica, merge_into};
+use super::local::{Replica, into_edit, merge_into};
+use super::lookup::LocalRecord;
 use crate::peer::Refusal;
 use crate::planted::{Bug, is_planted};
 use crate::small_files::SmallFiles;
@@ -58,14 +60,16 @@ impl Acceptor {
         lock(&self.promises).observe(round);
     }
 
-    /// Promises `ballot` and returns the key's encoded record. May fail with `Preempted`.
-    pub async fn prepare(&self, key: &TableKey, ballot: Ballot) -> Result<Bytes, Refusal> {
+    /// Promises `ballot` and returns the key's record. May fail with `Preempted`.
+    pub async fn prepare(&self, key: &TableKey, ballot: Ballot) -> Result<LocalRecord, Refusal> {
         let vote = self.prepare_vote(key, ballot).await?;
-        let voted = self.replica.store().update(key, Durability::Memory, move |old| {
-            (Change::Keep, vote(old).map(|()| old.map(Bytes::copy_from_slice)))
-        });
+        let promise = move |bytes: Option<&Bytes>, decoded: Option<Arc<CachedKey>>| {
+            let voted = vote(OldRecord { bytes, cached: decoded.as_deref() });
+            into_edit(voted.map(|()| (None, bytes.cloned().map(|bytes| Stored { bytes, decoded }))))
+        };
+        let voted = self.replica.store().edit(key, Durability::Memory, false, promise);
         let record = voted.await.map_err(LocalError::from)?.out?;
-        Ok(self.replica.encoded_set(key, Ok(record))?)
+        Ok(self.replica.local_record(key, Ok(record))?)
     }
 
     /// Accepts a proposal that is based on a read in reclaim generation `generation`. The vote
@@ -73,46 +77,49 @@ impl Acceptor {
     pub async fn accept(
         &self,
         key: &TableKey,
-        proposal: &Bytes,
+        proposal: SiblingSet,
         generation: u64,
     ) -> Result<Applied<()>, Refusal> {
-        let (ballot, set) = self.validate_proposal(proposal)?;
+        let is_costly = self.replica.is_costly_to_merge(key, &proposal);
+        // A large collection is proposed in its committed form, which is close to the local one.
+        let set = if proposal.is_large() { proposal.into_open() } else { proposal };
+        let ballot = self.validate_proposal(&set)?;
         let vote = self.prepare_vote(key, ballot).await?;
         let replica = &self.replica;
         let (dots, own_generation) =
             (replica.dot_allocator().clone(), replica.generation().clone());
         let bucket_incarnation = replica.incarnation(key.bucket());
-        let accept = move |old: Option<&[u8]>| {
+        let accept = move |old: OldRecord<'_>| {
             if !own_generation.accepts(generation) {
                 return Err(Refusal::OldGeneration { generation: own_generation.current() });
             }
-            let epoch = old.and_then(Record::incarnation).unwrap_or(0).max(bucket_incarnation);
+            let epoch = old
+                .bytes
+                .and_then(|bytes| Record::incarnation(bytes))
+                .unwrap_or(0)
+                .max(bucket_incarnation);
             if epoch > set.incarnation() {
                 return Err(Refusal::stale(epoch));
             }
             vote(old)?;
-            Ok(merge_into(old, &dots, (&set, None))?.1)
+            let (record, changed) = merge_into(old, &dots, (&set, None))?;
+            Ok((changed.then(|| old.replace_with(&record)), ()))
         };
-        let voted = replica.store().update(key, Durability::Group, move |old| match accept(old) {
-            Ok(record) => (record.map_or(Change::Keep, Change::Put), Ok(())),
-            Err(error) => (Change::Keep, Err(error)),
-        });
+        let voted =
+            replica.store().edit(key, Durability::Group, is_costly, move |bytes, cached| {
+                into_edit(accept(OldRecord { bytes, cached: cached.as_deref() }))
+            });
         let Applied { out, durable } = voted.await.map_err(LocalError::from)?;
         out.map(|out| Applied { out, durable })
     }
 
     /// Validates a proposal, because accepting one that cannot be committed would block its key.
-    fn validate_proposal(&self, proposal: &Bytes) -> Result<(Ballot, SiblingSet), Refusal> {
-        let malformed =
-            |error: &dyn std::fmt::Display| Refusal::Malformed(format!("proposal: {error}"));
-        let set = SiblingSet::decode_shared(proposal).map_err(|error| malformed(&error))?;
-        let open =
-            set.register().and_then(|register| Some((register.ballot, register.open.as_ref()?)));
-        let (ballot, open) = open.ok_or_else(|| malformed(&"it is not open"))?;
-        self.replica
-            .disk_reserve()
-            .check_set(&SiblingSet::decode_shared(open).map_err(|error| malformed(&error))?)?;
-        Ok((ballot, set))
+    fn validate_proposal(&self, set: &SiblingSet) -> Result<Ballot, Refusal> {
+        let Some((register, proposal)) = set.register().zip(set.proposal()) else {
+            return Err(Refusal::Malformed("proposal: it is not open".to_string()));
+        };
+        self.replica.disk_reserve().check_set(proposal)?;
+        Ok(register.ballot)
     }
 
     /// Raises the ceiling if necessary, and returns a closure that votes on the stored record.
@@ -120,15 +127,18 @@ impl Acceptor {
         &self,
         key: &TableKey,
         ballot: Ballot,
-    ) -> Result<impl FnOnce(Option<&[u8]>) -> Result<(), Refusal> + use<>, Refusal> {
+    ) -> Result<impl FnOnce(OldRecord<'_>) -> Result<(), Refusal> + use<>, Refusal> {
         if lock(&self.promises).ceiling_for(ballot.round).is_some() {
             Box::pin(self.raise_ceiling(ballot.round)).await?;
         }
         let (promises, hash) = (self.promises.clone(), key.hash());
-        Ok(move |record: Option<&[u8]>| {
-            let accepted =
-                record.map(Record::accepted_ballot).transpose().map_err(LocalError::from)?;
-            match lock(&promises).vote(hash, ballot, accepted.flatten()) {
+        Ok(move |old: OldRecord<'_>| {
+            let accepted = match (old.cached, old.bytes) {
+                (Some(cached), _) => cached.set().register().map(|register| register.ballot),
+                (None, Some(bytes)) => Record::accepted_ballot(bytes).map_err(LocalError::from)?,
+                (None, None) => None,
+            };
+            match lock(&promises).vote(hash, ballot, accepted) {
                 Ok(()) => Ok(()),
                 Err(_) if is_planted(Bug::IgnorePromises) => Ok(()),
                 Err(VoteRejection::Preempted { round }) => Err(Refusal::Preempted { round }),

@@ -8,13 +8,13 @@
 use bytes::Bytes;
 use kvasir_core::merkle::respond::DigestMatcher;
 use kvasir_core::merkle::{KeyRecord, KeySpan, MerkleReply, PAGE_BYTES, RangeDigests, SpanListing};
-use kvasir_core::version::Record;
 use kvasir_storage::{Snapshot, TableKey};
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::error::LocalError;
 use super::local::Replica;
 use super::merkle_tree::scan;
+use super::transfer::convert_stored;
 
 /// Maximum keys and value bytes per read.
 const SCAN_CHUNK: (usize, usize) = (512, 1 << 20);
@@ -147,10 +147,8 @@ impl Replica {
                 let digest = self.merkle().digest(key.as_bytes(), &record);
                 let lacks = digest.is_some_and(|digest| matcher.requester_lacks(digest));
                 if lacks && !self.is_cleared(&key, &record) {
-                    page.add(key_record(
-                        &key,
-                        &Record::decode_shared(&record)?.set.encode().into(),
-                    ));
+                    let set = convert_stored(self.store(), record, |set| set.encode().into());
+                    page.add(key_record(&key, &set.await?));
                 }
             }
             match chunk.next {
@@ -170,7 +168,7 @@ impl Replica {
             let Some(key) = decode_position(position)? else { continue };
             let set = self.read(&key).await?;
             if !set.is_empty() {
-                out.push((position.clone(), key_record(&key, &set.encode().into())));
+                out.push((position.clone(), key_record(&key, &self.encode_whole(set).await?)));
             }
         }
         Ok(out)

@@ -65,7 +65,7 @@ impl DiskReserve {
 
     /// Rejects a value while space is low.
     pub fn check_payload(&self, payload: &Payload) -> Result<(), LocalError> {
-        self.check_growth(payload.value().is_some())
+        self.check_growth(payload.has_value())
     }
 
     /// Rejects an operation that adds data while space is low.
@@ -78,6 +78,9 @@ impl DiskReserve {
 
     /// Rejects a record from another node that adds data while space is low.
     pub fn check_set(&self, set: &SiblingSet) -> Result<(), LocalError> {
+        if !self.is_low() {
+            return Ok(());
+        }
         self.check_growth(!set.increments().is_empty())?;
         set.siblings().values().try_for_each(|sibling| self.check_payload(&sibling.payload))
     }

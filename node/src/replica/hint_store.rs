@@ -29,6 +29,7 @@ use kvasir_core::ring::Durability;
 use kvasir_core::version::{Outranked, Record, SiblingSet};
 use kvasir_storage::{Applied, Change, Snapshot, Store, TableKey};
 
+use super::cached::OldRecord;
 use super::error::LocalError;
 use super::hint_usage::{HintRange, HintUsage};
 use super::local::{Replica, engine_durability, merge_into};
@@ -185,9 +186,8 @@ impl HintStore {
         let (timestamped, limit) =
             (self.owned.timestamp_write(intent)?, self.owned.size_limit(key.bucket()));
         let dots = self.owned.dot_allocator().clone();
-        let write = move |old: Option<&[u8]>| {
-            apply_intent(old, &dots, timestamped, limit)
-                .map(|written| (Some(written.record.clone()), written))
+        let write = move |old: OldRecord<'_>| {
+            apply_intent(old, &dots, timestamped, (limit, None), |record| Some(record.encode()))
         };
         self.update_fallback(key, None, durability, write).await
     }
@@ -205,9 +205,9 @@ impl HintStore {
         self.owned.disk_reserve().check_set(&delta)?;
         self.owned.observe(&delta);
         let dots = self.owned.dot_allocator().clone();
-        let merge = move |old: Option<&[u8]>| {
-            let (set, changed) = merge_into(old, &dots, (&delta, None))?;
-            Ok((changed, set.outranks(&delta)))
+        let merge = move |old: OldRecord<'_>| {
+            let (record, changed) = merge_into(old, &dots, (&delta, None))?;
+            Ok((changed.then(|| record.encode()), record.set.outranks(&delta)))
         };
         self.update_fallback(key, Some(generation), durability, merge).await
     }
@@ -218,7 +218,7 @@ impl HintStore {
         key: &TableKey,
         generation: Option<u64>,
         durability: Durability,
-        change: impl FnOnce(Option<&[u8]>) -> Result<(Option<Bytes>, T), LocalError> + Send + 'static,
+        change: impl FnOnce(OldRecord<'_>) -> Result<(Option<Vec<u8>>, T), LocalError> + Send + 'static,
     ) -> Result<Applied<T>, LocalError> {
         if !self.usage.is_loaded() {
             return Err(LocalError::HintStoreLoading);
@@ -227,7 +227,8 @@ impl HintStore {
         let drop_at_cap = is_planted(Bug::DropAtCap);
         let update = self.store.update(key, engine_durability(durability), move |old| {
             let (old_generation, old_record) = old.map(split_generation).unzip();
-            let (record, out) = match change(old_record) {
+            let bytes = old_record.map(Bytes::copy_from_slice);
+            let (record, out) = match change(OldRecord { bytes: bytes.as_ref(), cached: None }) {
                 Ok(changed) => changed,
                 Err(error) => return (Change::Keep, Err(error)),
             };

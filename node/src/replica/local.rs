@@ -1,4 +1,4 @@
-//! A key's local record: reading it, adding a new write, and merging a delta.
+//! A key's local record: adding a new write, and merging a delta.
 //!
 //! Invariants: a record that does not decode fails the request and is never overwritten. A read
 //! error is never reported as an absent key. A failed operation changes nothing.
@@ -8,11 +8,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use bytes::{Buf, Bytes};
 use kvasir_core::ring::{Clears, Document, Durability, RestoreLocks};
 use kvasir_core::version::{DotAllocator, HybridClock, Outranked, Record, SiblingSet, Timestamp};
-use kvasir_storage::{Applied, Change, ReadError, Store, TableKey, Ticket, WriteError};
+use kvasir_storage::{Applied, Change, Edit, Store, TableKey, Ticket, WriteError};
 
+use super::cached::{CachedKey, INLINE_MAX_BYTES, OldRecord};
+use super::collections::Collections;
 use super::disk_space::DiskReserve;
 use super::error::LocalError;
 use super::generation::Generation;
@@ -20,14 +21,9 @@ use super::generation::Generation;
 use super::merkle_tree::MerkleIndex;
 use super::pruned_rows::{PrunedRows, ROWS_MIN};
 use super::usage::UsageTracker;
-use super::write_intent::{LocalWrite, SetLimit, WriteIntent, apply_intent, excerpt};
+use super::write_intent::{LocalWrite, SetLimit, WriteIntent, apply_intent};
 use crate::planted::{Bug, break_merge, is_planted};
 use crate::world::Clock;
-
-/// Decodes the sibling set in [`LocalWrite::record`].
-pub fn decode_own_set(record: &Bytes) -> SiblingSet {
-    Record::decode_shared(record).expect("this node wrote it").set
-}
 
 pub type UpdateResult<T> = Result<Applied<Result<T, LocalError>>, WriteError>;
 
@@ -56,6 +52,7 @@ pub struct Replica {
     expired_retention_ms: u64,
     write_delay_ms: AtomicU64,
     pub(super) pruned_rows: Arc<PrunedRows>,
+    pub collections: Collections,
 }
 
 impl Replica {
@@ -80,6 +77,7 @@ impl Replica {
             expired_retention_ms: u64::MAX,
             write_delay_ms: AtomicU64::new(0),
             pruned_rows: Arc::default(),
+            collections: Collections::new(usize::MAX, 0),
         }
     }
 
@@ -92,6 +90,13 @@ impl Replica {
     #[must_use]
     pub fn with_usage(self, usage: Arc<UsageTracker>) -> Self {
         Self { usage, ..self }
+    }
+
+    /// Sets the size above which a collection is large, and the memory for decoded ones.
+    #[must_use]
+    pub fn with_collections(self, threshold_bytes: usize, cache_bytes: usize) -> Self {
+        self.store.limit_decoded(cache_bytes);
+        Self { collections: Collections::new(threshold_bytes, cache_bytes), ..self }
     }
 
     /// Sets how long after its expiry a value may be freed.
@@ -111,6 +116,7 @@ impl Replica {
         self.usage.partition_by(document.partition_bits);
         self.clears.store(Arc::new(document.clears.clone()));
         self.restores.store(Arc::new(document.restores.clone()));
+        self.collections.may_mark.store(!document.feature_level.is_base(), Ordering::Relaxed);
     }
 
     /// Returns the size limit for a key of this bucket. A bucket under a restore lock gets the
@@ -215,8 +221,8 @@ impl Replica {
 
     /// Calls [`Self::observe_timestamp`] with the newest sibling's timestamp.
     pub(super) fn observe(&self, set: &SiblingSet) {
-        if let Some(highest) = set.siblings().values().map(|s| s.timestamp).max() {
-            self.observe_timestamp(highest);
+        if let Some((_, newest)) = set.top() {
+            self.observe_timestamp(newest.timestamp);
         }
     }
 
@@ -248,33 +254,6 @@ impl Replica {
     ) -> Result<(WriteIntent, Timestamp), LocalError> {
         self.disk_reserve.check_growth(intent.writes.adds_data())?;
         Ok((intent, self.next_timestamp()))
-    }
-
-    /// Returns a key's siblings. Empty if nothing was stored since the bucket's last clear.
-    pub async fn read(&self, key: &TableKey) -> Result<SiblingSet, LocalError> {
-        match self.store.get(key).await?.filter(|record| !self.is_cleared(key, record)) {
-            Some(bytes) => Ok(Record::decode_shared(&bytes)?.set),
-            None => Ok(SiblingSet::new()),
-        }
-    }
-
-    /// Like [`Self::read`], but takes the result of a lookup and leaves the sibling set encoded.
-    /// Only the record's header is checked.
-    pub fn encoded_set(
-        &self,
-        key: &TableKey,
-        found: Result<Option<Bytes>, ReadError>,
-    ) -> Result<Bytes, LocalError> {
-        let Some(mut record) = found?.filter(|record| !self.is_cleared(key, record)) else {
-            return Ok(SiblingSet::new().encode().into());
-        };
-        match Record::set_bytes(&record) {
-            Some(set) => {
-                record.advance(record.len() - set.len());
-                Ok(record)
-            }
-            None => Ok(Record::decode(&record)?.set.encode().into()),
-        }
     }
 
     /// Returns a key's whole record, including replica-local metadata, for the admin API.
@@ -309,12 +288,12 @@ impl Replica {
         durability: Durability,
     ) -> Result<Ticket<UpdateResult<LocalWrite>>, LocalError> {
         let (timestamped, limit) = (self.timestamp_write(intent)?, self.size_limit(key.bucket()));
-        let dot_allocator = self.dot_allocator.clone();
-        Ok(self.store.update(key, engine_durability(durability), move |old| {
-            match apply_intent(old, &dot_allocator, timestamped, limit) {
-                Ok(written) => (Change::Put(written.record.clone()), Ok(written)),
-                Err(error) => (Change::Keep, Err(error)),
-            }
+        let (dots, large_bytes) = (self.dot_allocator.clone(), self.collections.large_bytes());
+        let is_costly = timestamped.0.is_costly();
+        Ok(self.store.edit(key, engine_durability(durability), is_costly, move |bytes, cached| {
+            let old = OldRecord { bytes, cached: cached.as_deref() };
+            let store = |record: &Record| Some(old.replace_with(record));
+            into_edit(apply_intent(old, &dots, timestamped, (limit, large_bytes), store))
         }))
     }
 
@@ -377,33 +356,43 @@ impl Replica {
         };
         self.observe(&delta);
         // Only values with a TTL can have been freed, so read the clock only if there is one.
-        let expires = delta.siblings().values().any(|sibling| sibling.expires_ms.is_some());
+        let expires = delta.siblings().unnamed().any(|(_, sibling)| sibling.expires_ms.is_some());
         let cutoff_ms = expires.then(|| self.expiry_cutoff_ms());
-        let has_many_rows =
-            delta.context().vector().len() + delta.context().runs().len() >= ROWS_MIN;
+        let has_many_rows = delta.context().range_count() >= ROWS_MIN;
         let pruned = has_many_rows.then(|| (self.pruned_rows.clone(), key.clone(), self.now_ms()));
         let dot_allocator = self.dot_allocator.clone();
         let (generation, disk_reserve) = (self.generation.clone(), self.disk_reserve.clone());
-        self.store.update(key, engine_durability(durability), move |old| {
-            if let Err(error) = check_generation(&generation, data_generation) {
-                return (Change::Keep, Err(error));
-            }
+        let is_costly = self.is_costly_to_merge(key, &delta);
+        let merge = move |old: OldRecord<'_>| {
+            check_generation(&generation, data_generation)?;
             let delta = match pruned {
                 Some((pruned, key, now_ms)) => pruned.remove_from(&key, delta, now_ms),
                 None => delta,
             };
-            let merged = merge_into(old, &dot_allocator, (&delta, cutoff_ms));
-            into_change(merged.and_then(|(set, changed)| {
-                if changed.is_some()
-                    && let Err(error) = disk_reserve.check_set(&delta)
-                    && !only_sets_ttl(old, &delta)
-                {
-                    return Err(error);
-                }
-                let out = make_result(&set, &delta, changed.is_some());
-                Ok((changed, out))
-            }))
+            let (record, changed) = merge_into(old, &dot_allocator, (&delta, cutoff_ms))?;
+            if changed
+                && let Err(error) = disk_reserve.check_set(&delta)
+                && !only_sets_ttl(old, &delta)
+            {
+                return Err(error);
+            }
+            let edit = changed.then(|| old.replace_with(&record));
+            old.cached.inspect(|cached| cached.collection.remember(&delta));
+            Ok((edit, make_result(&record.set, &delta, changed)))
+        };
+        self.store.edit(key, engine_durability(durability), is_costly, move |bytes, cached| {
+            into_edit(merge(OldRecord { bytes, cached: cached.as_deref() }))
         })
+    }
+
+    /// Guesses from their sizes whether a large record differs much from the local one.
+    pub(super) fn is_costly_to_merge(&self, key: &TableKey, set: &SiblingSet) -> bool {
+        let is_similar = |cached: Arc<CachedKey>| {
+            cached.set().stored_bytes().abs_diff(set.stored_bytes()) <= INLINE_MAX_BYTES
+        };
+        set.is_large()
+            && set.stored_bytes() > INLINE_MAX_BYTES
+            && !self.store.decoded(key).is_some_and(is_similar)
     }
 }
 
@@ -426,45 +415,40 @@ pub(super) fn engine_durability(durability: Durability) -> kvasir_storage::Durab
     }
 }
 
-pub(super) fn put(record: &Record) -> Change {
-    Change::Put(Bytes::from(record.encode()))
-}
-
-fn into_change<T>(
-    outcome: Result<(Option<Bytes>, T), LocalError>,
-) -> (Change, Result<T, LocalError>) {
+pub(super) fn into_edit<T, E>(
+    outcome: Result<(Option<Edit<CachedKey>>, T), E>,
+) -> (Edit<CachedKey>, Result<T, E>) {
     match outcome {
-        Ok((Some(record), out)) => (Change::Put(record), Ok(out)),
-        Ok((None, out)) => (Change::Keep, Ok(out)),
-        Err(error) => (Change::Keep, Err(error)),
+        Ok((Some(edit), out)) => (edit, Ok(out)),
+        unchanged => (Edit::Plain(Change::Keep), unchanged.map(|(_, out)| out)),
     }
 }
 
 /// Whether `delta` only changes the TTL. Such a delta also carries the values, but needs no space
 /// if they are already stored.
-fn only_sets_ttl(old: Option<&[u8]>, delta: &SiblingSet) -> bool {
+fn only_sets_ttl(old: OldRecord<'_>, delta: &SiblingSet) -> bool {
     let mut values = delta.siblings().iter().filter(|(_, sibling)| sibling.has_value());
-    let old = old.filter(|_| delta.has_ttl_change()).and_then(|old| Record::decode(old).ok());
+    let old = old.bytes.filter(|_| delta.has_ttl_change()).and_then(|_| old.decode(0).ok());
     old.is_some_and(|old| values.all(|(dot, _)| old.set.context().covers(dot)))
 }
 
-/// Merges `delta` into a record. Returns an excerpt of the result, and the record to store if it
-/// has changed. If either side has freed (dropped the bytes of) values that had expired by
-/// `cutoff_ms`, they are freed in the result too; otherwise repair would keep bringing them back.
+/// Merges `delta` into a record, and returns whether that has changed. If either side has freed
+/// (dropped the bytes of) values that had expired by `cutoff_ms`, they are freed in the result too;
+/// otherwise repair would keep bringing them back.
 pub(super) fn merge_into(
-    old: Option<&[u8]>,
+    old: OldRecord<'_>,
     dot_allocator: &DotAllocator,
     (delta, cutoff_ms): (&SiblingSet, Option<u64>),
-) -> Result<(SiblingSet, Option<Bytes>), LocalError> {
-    let (stored, omitted) = excerpt(old, delta.context(), delta.incarnation())?;
-    let cutoff_ms = cutoff_ms.filter(|_| stored.set.differs_by_freeing(delta));
-    let (mut record, changed) = dot_allocator.accept(Some(stored), delta)?;
+) -> Result<(Record, bool), LocalError> {
+    let stored = old.decode(delta.incarnation())?;
+    let freeing = cutoff_ms
+        .filter(|_| stored.set.differs_by_freeing(delta))
+        .map(|at| (at, stored.set.clone()));
+    let (mut record, mut changed) = dot_allocator.accept(Some(stored), delta)?;
     record.set = break_merge(record.set);
-    let mut new = changed.then(|| record.encode_with(&omitted));
-    if let Some((cutoff_ms, merged)) = cutoff_ms.zip(new.as_deref().or(old)) {
-        let mut full_record = Record::decode(merged)?;
-        full_record.set.free_expired(cutoff_ms);
-        new = Some(full_record.encode()).filter(|new| Some(&new[..]) != old);
+    if let Some((cutoff_ms, before)) = freeing {
+        record.set.free_expired(cutoff_ms);
+        changed = record.set != before;
     }
-    Ok((record.set, new.map(Bytes::from)))
+    Ok((record, changed))
 }

@@ -14,7 +14,6 @@ use kvasir_core::merkle::{
 use kvasir_core::version::{Payload, Record};
 use kvasir_storage::{Chunk, Observer, ReadError, Snapshot, Store, TableKey};
 
-use super::record_memo::RecordMemo;
 use crate::planted::{Bug, is_planted};
 
 /// Maximum keys and bytes per read while verifying a chunk (a fixed group of leaves).
@@ -26,7 +25,6 @@ pub struct MerkleIndex {
     enabled: bool,
     tree: MerkleTree,
     key: OnceLock<TreeKey>,
-    contributions: RecordMemo<u64>,
     /// Changes applied since startup, including replayed ones.
     pub changes: AtomicU64,
     /// Unverified chunks that were rebuilt from the data.
@@ -69,7 +67,6 @@ impl MerkleIndex {
             enabled,
             tree: MerkleTree::new(bits),
             key: OnceLock::new(),
-            contributions: RecordMemo::default(),
             changes: AtomicU64::new(0),
             rebuilt: AtomicU64::new(0),
             leaves_repaired: AtomicU64::new(0),
@@ -112,7 +109,7 @@ impl MerkleIndex {
     /// Returns the digest of a stored record, or `None` if the record is invalid or the digest key
     /// is not known yet.
     pub fn digest(&self, encoded_key: &[u8], record: &[u8]) -> Option<KeyDigest> {
-        let set = Record::set_bytes(record)?;
+        let set = Record::compared_bytes(record)?;
         if is_planted(Bug::TombstonesUnseen) && is_deleted(record) {
             return None;
         }
@@ -199,10 +196,9 @@ impl Observer for MerkleIndex {
         self.changes.fetch_add(1, Relaxed);
         if self.key.get().is_some() {
             self.tree.prefetch(key.hash());
-            let [old, new] = self
-                .contributions
-                .derive(key, [old, new], |record| self.leaf_contribution(key, record));
-            self.tree.toggle(key.hash(), old.unwrap_or(0) ^ new.unwrap_or(0));
+            let [old, new] =
+                [old, new].map(|one| one.map_or(0, |one| self.leaf_contribution(key, one)));
+            self.tree.toggle(key.hash(), old ^ new);
         } else {
             self.tree.mark_unverified(self.tree.chunk_node(self.chunk_of(key.hash())));
         }

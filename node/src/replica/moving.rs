@@ -20,13 +20,13 @@ use kvasir_core::ring::moves::chunk;
 use kvasir_core::ring::moves::{Holder, LocalReplica, ReplicaCondition, SlotStage};
 use kvasir_core::ring::operation::driver::{CopiedReplica, LostReplica, MoveReport};
 use kvasir_core::ring::{Document, Partition, PartitionEntry, Slot};
-use kvasir_core::version::Record;
 use kvasir_storage::{LostRange, Store, TableKey};
 use serde::{Deserialize, Serialize};
 
 use super::error::LocalError;
 use super::local::Replica;
 use super::move_stats::MoveStats;
+use super::transfer::convert_stored;
 pub use super::usage::key_range;
 use super::view::{ClusterView, SharedView};
 
@@ -278,8 +278,8 @@ impl Replica {
         let mut entries = Vec::with_capacity(chunk.entries.len());
         for (key, value) in chunk.entries {
             if partition.contains(key.hash()) && !self.is_cleared(&key, &value) {
-                let set = Record::decode_shared(&value)?.set;
-                entries.push((key.encoded().clone(), Bytes::from(set.encode())));
+                let set = convert_stored(self.store(), value, |set| Bytes::from(set.encode()));
+                entries.push((key.encoded().clone(), set.await?));
             }
         }
         Ok((entries, chunk.next.map(|next| next.encoded().clone())))

@@ -13,12 +13,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kvasir_core::list::ListPosition;
 use kvasir_core::ring::Clears;
-use kvasir_core::version::{Record, SiblingSet};
+use kvasir_core::version::SiblingSet;
 use kvasir_storage::{Store, TableKey};
 use tokio::time::Instant;
 
 use super::error::LocalError;
 use super::hint_store::decode_fallback;
+use super::transfer::convert_stored;
 
 /// Maximum entries and bytes per scan step.
 const SCAN_STEP: (usize, usize) = (128, 64 << 10);
@@ -51,11 +52,11 @@ pub struct LocalPage<T> {
 
 /// Reads one page of `range`, ending early at `deadline`. `make_row` converts a key's siblings into
 /// a row and its size in bytes.
-pub async fn scan_page<T>(
+pub async fn scan_page<T: Send + 'static>(
     store: &Store,
     range: &ScanRange,
     deadline: Instant,
-    make_row: impl Fn(SiblingSet) -> (T, usize),
+    make_row: impl Fn(SiblingSet) -> (T, usize) + Copy + Send + 'static,
 ) -> Result<LocalPage<T>, LocalError> {
     let snapshot = match range.bucket.is_empty() {
         true => store.snapshot(),
@@ -74,11 +75,14 @@ pub async fn scan_page<T>(
             if rows.len() >= range.rows || (bytes >= range.bytes && !rows.is_empty()) {
                 return Ok(LocalPage { rows, next: Some(position) });
             }
-            let set = Record::decode_shared(&decode_fallback(value).1)?.set;
-            if set.incarnation() < range.clears.incarnation(key.bucket()) {
+            let current = range.clears.incarnation(key.bucket());
+            let convert =
+                move |set: SiblingSet| (set.incarnation() >= current).then(|| make_row(set));
+            let Some((row, row_bytes)) =
+                convert_stored(store, decode_fallback(value).1, convert).await?
+            else {
                 continue;
-            }
-            let (row, row_bytes) = make_row(set);
+            };
             bytes += row_bytes + position.key.len();
             rows.push((position, row));
         }
@@ -143,6 +147,7 @@ mod tests {
     use kvasir_storage::{Durability, MemoryDisk, NoObserver, StoreOptions, Threads};
 
     use super::*;
+    use kvasir_core::version::Record;
 
     async fn put(store: &Store, hash: u64, bucket: &str, key: &str) {
         let dot = Actor { tag: 1, serial: 0 }.dot(1);

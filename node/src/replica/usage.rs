@@ -9,9 +9,8 @@ use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 use kvasir_core::ring::Partition;
 use kvasir_core::usage::Counters;
 use kvasir_core::usage::RecordSummary;
+use kvasir_core::version::Record;
 use kvasir_storage::{ReadError, Store, TableKey};
-
-use super::record_memo::RecordMemo;
 
 /// Records and bytes that a recount reads at a time.
 const CHUNK: (usize, usize) = (1_024, 1 << 20);
@@ -20,8 +19,6 @@ const CHUNK: (usize, usize) = (1_024, 1 << 20);
 pub struct UsageTracker {
     /// One per partition, so the length is a power of two.
     cells: RwLock<Vec<Mutex<PartitionCounters>>>,
-    /// Summaries and sizes.
-    memo: RecordMemo<(RecordSummary, usize)>,
 }
 
 #[derive(Debug)]
@@ -57,7 +54,7 @@ pub fn key_range(partition: Partition) -> (TableKey, Option<TableKey>) {
 
 impl Default for UsageTracker {
     fn default() -> Self {
-        Self { cells: RwLock::new(cells([Counters::partial()])), memo: RecordMemo::default() }
+        Self { cells: RwLock::new(cells([Counters::partial()])) }
     }
 }
 
@@ -156,9 +153,13 @@ impl UsageTracker {
     }
 
     pub(super) fn changed(&self, key: &TableKey, old: Option<&[u8]>, new: Option<&[u8]>) {
-        let [old, new] = self.memo.derive(key, [old, new], |record| {
-            (RecordSummary::from_record(record), key.as_bytes().len() + record.len())
-        });
+        let describe = |record| {
+            (
+                RecordSummary::from_record(record),
+                key.as_bytes().len() + Record::stored_bytes(record),
+            )
+        };
+        let (old, new) = (old.map(describe), new.map(describe));
         if old != new {
             self.with_cells(|cells| {
                 let mut cell =

@@ -1,13 +1,12 @@
 //! A client's write, and how it changes the stored record.
 
-use bytes::Bytes;
 use kvasir_core::limits::{SIBLINGS_MAX, VALUE_HARD_MAX_BYTES};
 use kvasir_core::redis::{PendingEntry, WriteTiming};
 use kvasir_core::version::{
-    Context, Counter, Dot, DotAllocator, OmittedElements, Payload, Record, Sibling, SiblingSet,
-    Timestamp, Ttl,
+    Context, Counter, Dot, DotAllocator, Payload, Record, Sibling, SiblingSet, Timestamp, Ttl,
 };
 
+use super::cached::OldRecord;
 use super::error::LocalError;
 use crate::peer::frame::BODY_MAX_BYTES;
 use crate::planted::{Bug, is_planted};
@@ -43,6 +42,9 @@ pub struct WriteIntent {
     /// Whether the write may start a timeline (the key's history of TTL changes, used for expiry).
     /// An existing timeline is always continued.
     pub timed: bool,
+    /// Whether to return the whole record. It can be far larger than the write, and stays in
+    /// memory until the replicas respond.
+    pub returns_record: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -60,6 +62,13 @@ pub enum WriteContent {
     },
 }
 
+impl WriteIntent {
+    /// Whether the write has so many entries that it should run on a reader thread.
+    pub(super) fn is_costly(&self) -> bool {
+        matches!(&self.writes, WriteContent::Change { entries, counts, .. } if entries.len() + counts.len() > 2_048)
+    }
+}
+
 impl WriteContent {
     fn payloads(&self) -> impl Iterator<Item = &Payload> {
         let (single, entries) = match self {
@@ -73,7 +82,7 @@ impl WriteContent {
     pub fn adds_data(&self) -> bool {
         let has_counts =
             matches!(self, Self::Change { counts: has_counts, .. } if !has_counts.is_empty());
-        has_counts || self.payloads().any(|payload| payload.value().is_some())
+        has_counts || self.payloads().any(Payload::has_value)
     }
 
     /// Converts the write into one that replaces the siblings in `read`, which were read at
@@ -100,37 +109,24 @@ pub struct LocalWrite {
     pub duplicates: Vec<Dot>,
     /// The delta to replicate to the other owners.
     pub delta: SiblingSet,
-    /// The encoded local record, including the write.
-    pub record: Bytes,
+    /// The local record, including the write, if the intent asks for it.
+    pub record: Option<Box<SiblingSet>>,
+    /// If `delta` is the whole of a cached collection, the version before the write.
+    pub base: Option<Box<SiblingSet>>,
 }
 
-/// Decodes as much of the stored record as a change with the context `touched` needs. A record from
-/// before `incarnation` counts as absent.
-pub(super) fn excerpt<'a>(
-    old: Option<&'a [u8]>,
-    touched: &Context,
-    incarnation: u64,
-) -> Result<(Record, OmittedElements<'a>), LocalError> {
-    let stored = old.map(|old| Record::excerpt(old, touched)).transpose()?;
-    let absent = || {
-        (
-            Record::from_set(SiblingSet::new().in_incarnation(incarnation)),
-            OmittedElements::default(),
-        )
-    };
-    Ok(stored.filter(|(record, _)| record.set.incarnation() >= incarnation).unwrap_or_else(absent))
-}
-
-pub(super) fn apply_intent(
-    old: Option<&[u8]>,
+/// Returns the write, and what `store` makes of the new record. A collection above `large_bytes` is
+/// marked as large.
+pub(super) fn apply_intent<T>(
+    old: OldRecord<'_>,
     dots: &DotAllocator,
-    (WriteIntent { mut context, writes, overwrite_above, incarnation, timed }, local_time): (
-        WriteIntent,
-        Timestamp,
-    ),
-    limit: SetLimit,
-) -> Result<LocalWrite, LocalError> {
-    let (record, omitted) = excerpt(old, &context, incarnation)?;
+    (intent, local_time): (WriteIntent, Timestamp),
+    (limit, large_bytes): (SetLimit, Option<usize>),
+    store: impl FnOnce(&Record) -> T,
+) -> Result<(T, LocalWrite), LocalError> {
+    let WriteIntent { mut context, writes, overwrite_above, incarnation, timed, returns_record } =
+        intent;
+    let record = old.decode(incarnation)?;
     if record.set.incarnation() > incarnation {
         return Err(LocalError::Cleared { epoch: record.set.incarnation() });
     }
@@ -146,13 +142,14 @@ pub(super) fn apply_intent(
             timing = WriteTiming::from_read(&record.set, local_time.millis());
         }
     }
-    let before = SetSize::of(&record.set);
+    let (before, mut is_large) = (SetSize::of(&record.set), record.set.is_large());
     let written = match writes {
         WriteContent::Single(payload, ttl) => {
             let expires_ms = ttl.map(|ttl| ttl.expires_ms(local_time));
             dots.write(Some(record), &context, Sibling { timestamp, payload, expires_ms })?
         }
-        WriteContent::Change { entries, counts, above, timing: read } => {
+        WriteContent::Change { mut entries, counts, above, timing: read } => {
+            is_large = record.set.becomes_large(&mut entries, large_bytes);
             timing = if overwrite_above.is_some() { timing } else { read };
             timestamp = timestamp.max(above.max(timing.floor()).next());
             let siblings = entries.into_iter().map(|entry| entry.into_sibling(timestamp));
@@ -162,14 +159,16 @@ pub(super) fn apply_intent(
     let timed = timed && !is_planted(Bug::NoTimeline);
     let written = if timed { written.with_timeline(timing, timestamp) } else { written };
     before.check_growth(SetSize::of(&written.record.set), limit)?;
-    let kvasir_core::version::LocalWrite { dot, record, mut delta, duplicates } = written;
-    let record = Bytes::from(record.encode_with(&omitted));
+    let kvasir_core::version::LocalWrite { dot, mut record, delta, duplicates } = written;
+    record.set = record.set.marked_large(is_large);
+    let (stored, mut delta, mut base) = (store(&record), delta.marked_large(is_large), None);
     // A TTL change is replicated with the key's values. A replica that gets it late may have freed
     // them when the old TTL expired (`kvasir_core::reclaim::freeing`).
     if overwrite_above.is_none() && delta.has_ttl_change() && !is_planted(Bug::TtlAlone) {
-        delta = Record::decode_shared(&record)?.set;
+        (delta, base) = (record.set.clone(), old.cached.map(|old| old.set().clone().into()));
     }
-    Ok(LocalWrite { dot, duplicates, delta, record })
+    let record = returns_record.then(|| record.set.into());
+    Ok((stored, LocalWrite { dot, duplicates, delta, record, base }))
 }
 
 /// The size of a sibling set, as limited by [`SetLimit`]. Expired values and tombstones count,

@@ -15,6 +15,7 @@ use crate::edge::bounds::READER_THREADS;
 const WORKER_BYTES: u64 = 32 << 20;
 /// A quarter of the limit is left for untracked memory: the allocator, connections and stacks.
 const HEADROOM_DIVISOR: u64 = 4;
+const COLLECTIONS_DIVISOR: u64 = 4;
 
 /// Returns the lowest memory limit of this process's cgroups, if any.
 pub fn limit() -> Option<u64> {
@@ -97,7 +98,11 @@ pub fn fit(config: Config, workers: usize, limit: Option<u64>) -> (Config, usize
             }
         }
     }
-    let remaining = usable.saturating_sub(engine_bytes(&fitted) + workers as u64 * WORKER_BYTES);
+    let cache = config.redis.collection_cache_bytes.unwrap_or(Size(limit / COLLECTIONS_DIVISOR));
+    // Without the Redis port, a node seldom has collections.
+    let collections = config.redis.listen.as_ref().map_or(0, |_| cache.0);
+    let remaining =
+        usable.saturating_sub(engine_bytes(&fitted) + collections + workers as u64 * WORKER_BYTES);
     // Four budgets per worker: request bodies, unread responses, peer requests and unread peer
     // replies.
     let redis_value_max =
@@ -126,6 +131,7 @@ pub fn fit(config: Config, workers: usize, limit: Option<u64>) -> (Config, usize
              configuration"
         );
     }
+    fitted.redis.collection_cache_bytes = Some(cache);
     (fitted, workers)
 }
 
@@ -182,6 +188,7 @@ mod tests {
                     memory_used(&config, workers)
                 );
                 assert!(config.http.bodies_max_bytes.0 >= 2 << 20);
+                assert_eq!(config.redis.collection_cache_bytes() as u64, limit / 4);
             }
         }
         assert_eq!(fit(Config::default(), 16, None), (Config::default(), 16));

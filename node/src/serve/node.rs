@@ -139,7 +139,10 @@ pub fn open(
     let (dots, nonce) = (dot_allocator(rng.next_u64(), identity.node), rng.next_u64());
     let (control, inbox) = ControlHandle::new();
     let repairs = Arc::new(AntiEntropyState::new(repair_schedule(&config), merkle.clone()));
-    let replica = Replica::new((store, merkle), dots, world.clock.clone());
+    let replica = Replica::new((store, merkle), dots, world.clock.clone()).with_collections(
+        config.redis.large_collection_bytes.bytes(),
+        config.redis.collection_cache_bytes(),
+    );
     let replica =
         replica.with_usage(usage).with_expired_retention(config.reclaim.min_age.as_millis());
     let replica = Arc::new(replica.with_reserve(config.storage.reserve.0));
@@ -566,6 +569,7 @@ fn new_coordinator(
         batcher: Rc::default(),
         placements: Rc::default(),
         shared_reads: Rc::default(),
+        large_keys: Rc::default(),
         serial: shared.serial.clone(),
         watches: shared.watches.clone(),
         interpreter,

@@ -28,6 +28,7 @@ use tokio::time::Instant;
 
 use super::gate::Gate;
 use super::lanes::Lanes;
+use super::large_collections;
 use super::network_faults::NetworkFaults;
 use super::processor::{CpuCosts, MeteredNet};
 use crate::load::http::{HttpRequest, HttpResponse, LocalFuture, Stream};
@@ -144,7 +145,11 @@ impl Sim {
             costs,
             rng: SmallRng::seed_from_u64(seed ^ 0x51),
             start: Instant::now(),
-            settings: settings.iter().map(ToString::to_string).collect(),
+            settings: large_collections::default_setting()
+                .iter()
+                .chain(settings)
+                .map(ToString::to_string)
+                .collect(),
         }
     }
 
@@ -269,6 +274,12 @@ impl Sim {
             let Ok((shared, parts)) = opened else { return };
             network_faults.register_node(shared.identity.node, host);
             *shared_slot.borrow_mut() = Arc::downgrade(&shared);
+            if shared.config.redis.large_collection_bytes.0 == 0 {
+                tokio::task::spawn_local(large_collections::evict_at_random(
+                    shared.replica.store().clone(),
+                    seed,
+                ));
+            }
             let (control, inbox) = node::control(&shared, &world, parts).expect("gossip starts");
             let admin = admin::bind(&shared, &control, &world, shared.drain.clone())
                 .expect("the admin port is free");

@@ -20,6 +20,7 @@ mod fault_runner;
 pub mod faults;
 pub mod gate;
 pub mod lanes;
+mod large_collections;
 mod minority_partition;
 mod moving;
 pub mod network_faults;
@@ -33,6 +34,7 @@ mod seeds;
 
 pub use blocking::inline_blocking;
 pub use cluster::{Sim, run};
+pub use large_collections::ALL_LARGE;
 pub use network_faults::{NetworkConditions, NetworkFaults};
 pub use processor::CpuCosts;
 pub use ring::{PartitionStats, owned_slots};

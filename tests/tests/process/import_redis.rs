@@ -358,13 +358,16 @@ async fn fill_with_extremes(source: &RedisEndpoint) -> Vec<Bytes> {
 #[ignore = "starts real nodes and redis-server: tests/run slow"]
 fn read_only_import_copies_supported_keys_and_lists_the_rest() {
     run(async {
-        let (redis, (cluster, kvasir)) = (RedisServer::start("").await, cluster(&[]).await);
+        let (redis, (cluster, kvasir)) =
+            (RedisServer::start("").await, cluster(&["redis.collection_max_bytes=1MiB"]).await);
         redis.endpoint.query("ACL SETUSER re@der on >s3cret/%: ~* +@read +info +select").await;
         tokio::join!(redis.endpoint.query("SELECT 2"), kvasir.query("SELECT 3"));
         let keys = fill_with_extremes(&redis.endpoint).await;
         let url = "redis://re%40der:s3cret%2F%25%3A@HOST/2";
-        let import =
-            |extra_args: &str| redis.import(&cluster.urls(0), &format!("{url}{extra_args}"));
+        let import = |extra_args: &str| {
+            redis
+                .import(&cluster.urls(0), &format!("{url} --collection-max-bytes 1MiB{extra_args}"))
+        };
         let dry =
             run_and_assert_exit(&mut import(" --dry-run"), 7, "8 of 20 keys cannot be imported");
         assert_eq!(std::fs::read_dir(redis.dir.path()).expect("files").count(), 1, "only the log");

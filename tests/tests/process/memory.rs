@@ -5,8 +5,11 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use hyper::Method;
-use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::load::http::{HttpRequest, TcpDial};
+use kvasir_tests::load::resp::{RedisClient, Reply};
+use kvasir_tests::process::cgroup::Cgroup;
 use kvasir_tests::process::{Cluster, TIMEOUT, run};
 
 use crate::timing::responsive_time;
@@ -174,5 +177,76 @@ fn idle_memtable_is_flushed_and_repeated_reads_hit_cache() {
         );
         assert!(first >= 1.0, "the first reads did not go to the table");
         assert_eq!(second, 0.0, "a second read of a cold key read a block");
+    });
+}
+
+/// Hashes whose decoded form takes ten times the cache of a node with 1 GiB.
+const HASHES: usize = 320;
+const FIELDS: usize = 20_000;
+
+/// Starts three nodes with 1 GiB each. Without the right to create cgroups, only the cache is sized.
+async fn limited_cluster() -> (Cluster, Vec<Cgroup>) {
+    let mut cluster = Cluster::on_loopback(&["dc1"; 3], &["http.timeout=30s"]);
+    let groups = (0..3).map(|node| Cgroup::memory(&format!("collections-{node}"), 1 << 30));
+    let groups: Vec<Cgroup> = groups.collect::<Result<_, _>>().unwrap_or_else(|_| {
+        cluster.set("redis.collection_cache_bytes=256MiB");
+        Vec::new()
+    });
+    for (node, group) in cluster.nodes.iter_mut().zip(&groups) {
+        let enter = format!("echo $$ >{} && exec \"$@\"", group.procs_file().display());
+        node.command_prefix = ["sh", "-c", &enter, "sh"].map(String::from).into();
+    }
+    cluster.enable_redis();
+    cluster.start_all().await;
+    cluster.form(3, 3).await;
+    (cluster, groups)
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn collections_of_ten_times_the_cache_are_served_in_one_gib() {
+    run(async {
+        let (cluster, _) = &limited_cluster().await;
+        let servers = cluster.redis_servers();
+        // Each client sends its share of the keys in pipelines of `depth`.
+        let on_all = async |(clients, depth): (usize, usize), verb: &str, rest: &str, reply| {
+            let client = async |first: usize| {
+                let redis = RedisClient::new(Rc::new(TcpDial), TIMEOUT);
+                let command = |key| {
+                    Vec::from_iter(
+                        format!("{verb} h{key} {rest}")
+                            .split_whitespace()
+                            .map(|word| Bytes::from(word.to_owned())),
+                    )
+                };
+                for keys in Vec::from_iter((first..HASHES).step_by(clients)).chunks(depth) {
+                    let commands = Vec::from_iter(keys.iter().map(|key| command(*key)));
+                    let replies =
+                        redis.send(&servers[first % 3], &commands).await.expect("replies");
+                    assert_eq!(replies, vec![Reply::Number(reply); keys.len()], "{verb}");
+                }
+            };
+            let start = Instant::now();
+            join_all((0..clients).map(client)).await;
+            println!("{verb}: {:?} per key", start.elapsed() / HASHES as u32);
+        };
+        let fields = String::from_iter((0..FIELDS).map(|field| format!("field-{field:06} value ")));
+        on_all((3, 1), "HSET", &fields, FIELDS as i64).await;
+        on_all((16, 2), "HSET", "new 1", 1).await;
+        on_all((16, 2), "HSETNX", "atomic 1", 1).await;
+        on_all((1, HASHES / 2), "HLEN", "", FIELDS as i64 + 2).await;
+        for node in 0..3 {
+            let cache =
+                async |name| cluster.metric(node, &format!("kvasir_collection_cache_{name}")).await;
+            assert_eq!(cache("max_bytes").await, f64::from(256 << 20));
+            assert!(cache("keys").await <= HASHES as f64 / 10.0);
+            let status = std::fs::read_to_string(format!("/proc/{}/status", cluster.pid(node)))
+                .expect("the node runs");
+            let peak = status.lines().find_map(|line| {
+                line.strip_prefix("VmHWM:")?.split_whitespace().next()?.parse::<u64>().ok()
+            });
+            println!("node {node}: at most {peak:?} KiB");
+            assert!(peak.is_some_and(|kib| kib < 1 << 20));
+        }
     });
 }

@@ -244,7 +244,8 @@ fn restore_lock_exempts_only_its_holder_and_buckets() {
 #[test]
 fn http_hash_limit_counts_decoded_size_not_json() {
     run(async {
-        let db = cluster(6, 3, &["http.value_max_bytes=512KiB"]).await;
+        let db = cluster(6, 3, &["http.value_max_bytes=512KiB", "redis.collection_max_bytes=1MiB"])
+            .await;
         let hash = |fields: usize, value: String| {
             let fields =
                 serde_json::Map::from_iter((0..fields).map(|n| (format!("f{n}"), json!(value))));
@@ -270,7 +271,7 @@ fn http_hash_limit_counts_decoded_size_not_json() {
 #[test]
 fn http_hash_may_be_as_large_as_a_value() {
     run(async {
-        let db = cluster(8, 3, &[]).await;
+        let db = cluster(8, 3, &["redis.collection_max_bytes=1MiB"]).await;
         let body = json!({"type": "hash", "value": {"f": "v".repeat(2 << 20)}}).to_string();
         let path = (Method::PUT, "/v1/kv/redis-0/h");
         assert_eq!(send(&db, 0, path, &[("content-type", MEDIA_TYPE)], &body).await.status, 204);

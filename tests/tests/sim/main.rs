@@ -33,6 +33,7 @@ mod handover;
 mod hinted_handoff;
 mod ignored_headers;
 mod kill_one;
+mod large_collections;
 mod last_write;
 mod late_requests;
 mod latency;

@@ -106,7 +106,8 @@ fn watch_that_failed_discards_its_transaction() {
 #[test]
 fn refusals_are_counted_by_command_and_reason() {
     run(async {
-        let database = cluster(3).await;
+        let settings = ["redis.collection_max_bytes=1MiB"];
+        let database = Database::new(3, (5, 5), &settings, Default::default()).await;
         let large = format!("SADD s {}", "m".repeat(1 << 20));
         for (commands, command, reason) in [
             ("BLPOP l 0", "blpop", "unsupported"),

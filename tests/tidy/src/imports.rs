@@ -27,6 +27,7 @@ const CORE: &[ImportRule] = &[
     ("merkle", &["id", "ring", "version"]),
     ("reclaim", &["id", "redis", "version"]),
     ("usage", &["redis", "ring", "version"]),
+    ("collection", &["atomic", "redis", "usage", "version"]),
 ];
 
 /// `kvasir-storage`: keys, tickets and the disk and observer traits at the bottom, the store on
@@ -47,7 +48,10 @@ const STORAGE: &[ImportRule] = &[
     ("file_numbers", &[]),
     ("spans", &[]),
     ("meta", &["error", "disk", "envelope"]),
-    ("memtable", &["locks", "key"]),
+    ("change", &[]),
+    ("version", &[]),
+    ("decoded", &["change", "key", "locks", "version"]),
+    ("memtable", &["locks", "key", "version"]),
     (
         "log",
         &[
@@ -64,9 +68,9 @@ const STORAGE: &[ImportRule] = &[
         ],
     ),
     ("cache", &["striped"]),
-    ("table", &["error", "key", "disk", "cache", "envelope", "striped"]),
+    ("table", &["error", "key", "disk", "cache", "envelope", "striped", "version"]),
     ("options", &["error", "file_numbers", "table"]),
-    ("merge", &["error", "memtable", "table"]),
+    ("merge", &["error", "table", "version"]),
     ("manifest", &["error", "disk", "meta", "options", "envelope", "spans"]),
     ("obsolete", &["disk", "locks", "stats"]),
     (
@@ -78,7 +82,7 @@ const STORAGE: &[ImportRule] = &[
             "disk",
             "maintenance",
             "options",
-            "memtable",
+            "version",
             "merge",
             "manifest",
             "table",
@@ -112,6 +116,9 @@ const STORAGE: &[ImportRule] = &[
             "obsolete",
             "compaction",
             "spans",
+            "change",
+            "decoded",
+            "version",
         ],
     ),
 ];

@@ -13,14 +13,13 @@
 //! The timestamp lags the clock by at most `window_ms`. Otherwise an old tombstone that one owner
 //! has not erased yet could outrank a new value.
 
-use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::script_clock::ScriptClock;
 use crate::redis::{IndexCache, PendingEntry, RedisKey, WriteTiming};
 use crate::version::register::RECEIPTS_MAX;
 use crate::version::{
-    Actor, Ballot, CodecError, Context, Dot, Payload, Register, Sibling, SiblingSet, Timestamp,
+    Actor, Ballot, Context, Dot, Payload, Register, Sibling, SiblingSet, Timestamp,
 };
 
 /// How long a plain write may take, clock skew included, and still be ordered among atomic writes.
@@ -38,6 +37,8 @@ pub struct RoundParams {
     pub window_ms: u64,
     /// Whether a write may start a [timeline](crate::version::Timeline) in its key.
     pub allows_timeline: bool,
+    /// The size above which a write marks a collection as large, if the cluster allows that.
+    pub large_bytes: Option<usize>,
 }
 
 /// The outcome of a batch's earlier attempts, according to the receipts in the register.
@@ -81,37 +82,36 @@ pub struct Proposal {
 }
 
 impl Draft {
-    /// Merges the encoded records of the majority that promised `ballot`. An accepted but
+    /// Merges the records of the majority that promised `ballot`. An accepted but
     /// uncommitted proposal with the highest ballot is merged too, because it may have been chosen.
+    /// `index` is that of any earlier record of the key.
     pub fn new(
         ballot: Ballot,
-        promised: &[Bytes],
+        promised: &[SiblingSet],
+        index: IndexCache,
         params: RoundParams,
-    ) -> Result<Self, CodecError> {
-        let mut draft = Self::without_expiry(ballot, promised, params)?;
+    ) -> Self {
+        let mut draft = Self::without_expiry(ballot, promised, index, params);
         draft.expire();
-        Ok(draft)
+        draft
     }
 
     /// Like [`Self::new`], but leaves expired values alone, as [`Self::join`] requires.
     pub fn without_expiry(
         ballot: Ballot,
-        promised: &[Bytes],
+        promised: &[SiblingSet],
+        index: IndexCache,
         params: RoundParams,
-    ) -> Result<Self, CodecError> {
+    ) -> Self {
         let mut set = SiblingSet::new().in_incarnation(params.incarnation);
-        for (index, bytes) in promised.iter().enumerate() {
-            if !promised[..index].contains(bytes) {
-                set.merge_in(&SiblingSet::decode_shared(bytes)?);
-            }
-        }
+        promised.iter().for_each(|record| _ = set.merge_in(record));
         let mut register = set.register().cloned().unwrap_or_else(|| initial_register(ballot));
         let open = register.open.take();
         if let Some(open) = &open {
-            set.merge_in(&SiblingSet::decode_shared(open)?);
+            set.merge_in(open);
         }
         let (set, register) = (set.with_register(None), Register { ballot, ..register });
-        Ok(Self { params, set, register, changed: open.is_some(), index: IndexCache::default() })
+        Self { params, set, register, changed: open.is_some(), index }
     }
 
     /// Returns a copy on which commands can run once this draft has been chosen.
@@ -218,6 +218,7 @@ impl Draft {
         timing: WriteTiming,
     ) -> Dot {
         let (timestamp, actor) = self.rank();
+        let is_large = self.set.becomes_large(&mut entries, self.params.large_bytes);
         // Entries that keep an older timestamp get the lower dots, so that they rank below the
         // rest.
         entries.sort_by_key(|entry| entry.timestamp.is_none());
@@ -235,7 +236,7 @@ impl Draft {
         }
         let delta =
             SiblingSet::from_parts(covers, siblings.into()).expect("every dot was inserted");
-        let delta = delta.in_incarnation(self.set.incarnation());
+        let delta = delta.in_incarnation(self.set.incarnation()).marked_large(is_large);
         let keeps_timeline = self.params.allows_timeline || !self.set.timeline().is_empty();
         self.changed |= self.set.merge_in(&delta);
         if keeps_timeline {
@@ -255,7 +256,7 @@ impl Draft {
     ///
     /// All owners must agree, because one outside the majority may hold an uncommitted proposal
     /// that a later round would adopt.
-    pub fn is_final_without_proposal(&self, promised: &[Bytes], owners: usize) -> bool {
+    pub fn is_final_without_proposal(&self, promised: &[impl PartialEq], owners: usize) -> bool {
         !self.changed && promised.len() == owners && promised.iter().all(|set| *set == promised[0])
     }
 
@@ -326,8 +327,7 @@ fn initial_register(ballot: Ballot) -> Register {
 impl Proposal {
     /// Returns the uncommitted form, which an acceptor merges into its record when it accepts.
     pub fn open(&self) -> SiblingSet {
-        let register = Register { open: Some(self.set.encode().into()), ..self.register.clone() };
-        SiblingSet::new().in_incarnation(self.set.incarnation()).with_register(Some(register))
+        self.clone().committed().into_open()
     }
 
     /// Returns the committed form, which every owner merges once a majority has accepted.

@@ -18,6 +18,7 @@ const PARAMS: RoundParams = RoundParams {
     now_ms: NOW_MS,
     window_ms: WINDOW_MAX_MS,
     allows_timeline: true,
+    large_bytes: None,
 };
 
 fn ballot(round: u64, proposer: u64) -> Ballot {
@@ -82,12 +83,12 @@ fn ceiling_limits_promises_and_becomes_floor_after_restart() {
     assert_eq!(restarted.vote(1, ballot(round, 2), None), Ok(()));
 }
 
-fn encoded(sets: &[&SiblingSet]) -> Vec<Bytes> {
-    sets.iter().map(|set| set.encode().into()).collect()
+fn cloned(sets: &[&SiblingSet]) -> Vec<SiblingSet> {
+    sets.iter().copied().cloned().collect()
 }
 
 fn draft(ballot: Ballot, promised: &[&SiblingSet]) -> Draft {
-    Draft::new(ballot, &encoded(promised), PARAMS).unwrap()
+    Draft::new(ballot, &cloned(promised), Default::default(), PARAMS)
 }
 
 fn command(op: KeyOp) -> KeyCommand {
@@ -176,7 +177,7 @@ fn receipt_identifies_the_included_attempt_until_evicted() {
 #[test]
 fn fast_path_needs_all_owners_identical_and_no_change() {
     let is_settled = |sets: &[&SiblingSet]| {
-        draft(ballot(9, 1), sets).is_final_without_proposal(&encoded(sets), 3)
+        draft(ballot(9, 1), sets).is_final_without_proposal(&cloned(sets), 3)
     };
     let (old, new) = (set("a", 10, NOW_MS), set("b", 20, NOW_MS));
     let open = old.merge(&propose(ballot(1, 1), &old, KeyOp::Get).open());
@@ -186,7 +187,7 @@ fn fast_path_needs_all_owners_identical_and_no_change() {
     assert!(!is_settled(&[&open, &open, &open]));
     let mut changed = draft(ballot(9, 1), &[&old]);
     changed.update(|key| key.apply(&command(append("b"))));
-    assert!(!changed.is_final_without_proposal(&encoded(&[&old, &old, &old]), 3));
+    assert!(!changed.is_final_without_proposal(&cloned(&[&old, &old, &old]), 3));
 }
 
 #[test]
@@ -241,13 +242,18 @@ fn round_deletes_expired_values_even_for_slower_clocks() {
     let value = Sibling::value(Timestamp::from_millis(NOW_MS - 9), "lock");
     let (dot, lock) =
         (Actor { tag: 1, serial: 0 }.dot(1), Sibling { expires_ms: Some(NOW_MS), ..value });
-    let promised = encoded(&[&SiblingSet::delta(Context::new(), dot, lock)]);
+    let promised = cloned(&[&SiblingSet::delta(Context::new(), dot, lock)]);
     for keeps_siblings in [false, true] {
         let draft_at = |now_ms| {
-            Draft::new(ballot(1, 1), &promised, RoundParams { keeps_siblings, now_ms, ..PARAMS })
+            Draft::new(
+                ballot(1, 1),
+                &promised,
+                Default::default(),
+                RoundParams { keeps_siblings, now_ms, ..PARAMS },
+            )
         };
-        assert!(!draft_at(NOW_MS - 1).unwrap().is_changed());
-        let expired = draft_at(NOW_MS).unwrap();
+        assert!(!draft_at(NOW_MS - 1).is_changed());
+        let expired = draft_at(NOW_MS);
         assert!(expired.is_changed() && expired.set().is_invisible(NOW_MS - 1));
         assert!(!draft(ballot(2, 1), &[&expired.propose().committed()]).is_changed());
     }
@@ -256,8 +262,12 @@ fn round_deletes_expired_values_even_for_slower_clocks() {
 #[test]
 fn write_of_already_expired_value_deletes_it() {
     for keeps_siblings in [false, true] {
-        let mut draft =
-            Draft::new(ballot(1, 1), &[], RoundParams { keeps_siblings, ..PARAMS }).unwrap();
+        let mut draft = Draft::new(
+            ballot(1, 1),
+            &[],
+            Default::default(),
+            RoundParams { keeps_siblings, ..PARAMS },
+        );
         let payload = Payload::Value { bytes: "late".into(), content_type: None };
         draft.write(
             Context::new(),
@@ -283,7 +293,7 @@ fn expired_members_stay_expired_after_a_partial_erase() {
 fn sibling_mode_write_replaces_its_context_with_current_timestamp() {
     let (read, concurrent) = (set("a", 10, 1), set("b", 20, 1));
     let params = RoundParams { keeps_siblings: true, ..PARAMS };
-    let mut draft = Draft::new(ballot(1, 1), &encoded(&[&read]), params).unwrap();
+    let mut draft = Draft::new(ballot(1, 1), &cloned(&[&read]), Default::default(), params);
     let payload = Payload::Value { bytes: "c".into(), content_type: None };
     let dot = draft.write(
         read.context().clone(),
@@ -297,9 +307,13 @@ fn sibling_mode_write_replaces_its_context_with_current_timestamp() {
 #[test]
 fn round_after_clear_ignores_the_old_incarnation() {
     let old = propose(ballot(1, 1), &SiblingSet::new(), append("a"));
-    let promised = encoded(&[&old.open(), &old.committed()]);
-    let draft =
-        Draft::new(ballot(2, 1), &promised, RoundParams { incarnation: 7, ..PARAMS }).unwrap();
+    let promised = cloned(&[&old.open(), &old.committed()]);
+    let draft = Draft::new(
+        ballot(2, 1),
+        &promised,
+        Default::default(),
+        RoundParams { incarnation: 7, ..PARAMS },
+    );
     assert!(draft.set().is_empty());
     assert_eq!(draft.receipt(&[ballot(1, 1)]), ReceiptStatus::Absent);
     let proposal = draft.propose();
@@ -344,8 +358,12 @@ fn fork_yields_to_atomic_writes_and_ranks_below_plain_ones() {
     let mut fork = draft(ballot(2, 1), &[&base]).fork();
     fork.draft.update(|key| key.apply(&command(append("b"))));
     let joined = |between: &SiblingSet| {
-        let mut later =
-            Draft::without_expiry(ballot(4, 1), &encoded(&[&base, between]), PARAMS).unwrap();
+        let mut later = Draft::without_expiry(
+            ballot(4, 1),
+            &cloned(&[&base, between]),
+            Default::default(),
+            PARAMS,
+        );
         (later.join(&fork), later.key().value().unwrap())
     };
     assert_eq!(joined(&base), (true, "ab".into()));

@@ -52,7 +52,7 @@ impl SiblingSet {
         let differs = |(dot, theirs): (_, &Sibling)| {
             self.siblings().get(dot).is_some_and(|own| own.has_value() != theirs.has_value())
         };
-        other.siblings().iter().any(differs)
+        other.siblings().beyond(self.siblings()).any(differs)
     }
 
     /// Whether this delta has a TTL-only entry, which affects values that the delta may lack.

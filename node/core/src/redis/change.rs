@@ -5,13 +5,14 @@ use bytes::Bytes;
 use super::cell::Cell;
 use super::command::Expiry;
 use super::elements::ElementChange;
+use super::execution::element_size;
 use super::index::{Entries, IndexCache};
 use super::key::{Overwrite, RedisKey};
-use super::list;
 use super::resolve::RedisType;
 use super::timing::WriteTiming;
 use super::value::Value;
-use crate::version::counter::IncrementRun;
+use crate::version::counter::{IncrementRun, Target};
+use crate::version::list_items::{ListItems, pack};
 use crate::version::{Context, Counter, Payload, Sibling, SiblingSet, Timestamp};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -168,7 +169,7 @@ impl RedisKey {
         // A new key must not keep an old TTL, which would expire it.
         let existed = || read.resolve(self.now_ms).kind.is_some();
         let keeps_ttl = self.overwrite == Overwrite::Value && !self.ttl_changed && existed();
-        match self.single_value(keeps_ttl) {
+        match self.single_value(keeps_ttl, read.is_large()) {
             Some(payload) if keeps_ttl => {
                 // Date the value before its deadline, or it could outrank a later SET and expire.
                 let timestamp = self
@@ -189,9 +190,13 @@ impl RedisKey {
     }
 
     /// Returns the key's string or list.
-    fn single_value(&self, keeps_ttl: bool) -> Option<Payload> {
+    fn single_value(&self, keeps_ttl: bool, is_large: bool) -> Option<Payload> {
         if let Value::List(list) = &self.value {
-            return Some(Payload::List { items: list::encode(list.items()), keeps_ttl });
+            let items = match is_large {
+                true => ListItems::Positioned(list.tree().clone()),
+                false => ListItems::Packed(pack(list.items())),
+            };
+            return Some(Payload::List { items, keeps_ttl });
         }
         let bytes = self.cell(None)?.text.clone()?;
         Some(if keeps_ttl {
@@ -283,6 +288,35 @@ impl RedisKey {
 }
 
 impl SiblingSet {
+    /// Whether a write of `entries` must mark this key as a large collection, which it does above
+    /// `min_bytes`. A list among the entries then gets its positions.
+    pub fn becomes_large(&self, entries: &mut [PendingEntry], min_bytes: Option<usize>) -> bool {
+        let is_list = |payload: &Payload| matches!(payload, Payload::List { .. });
+        let written = entries.iter().map(|entry| match entry.payload.element_name() {
+            Some(name) => element_size(name, entry.payload.value_bytes()),
+            None if is_list(&entry.payload) => entry.payload.value_bytes(),
+            None => 0,
+        });
+        let stored = || {
+            let has_named_runs = [Target::Field, Target::Score]
+                .into_iter()
+                .any(|target| self.increments().summary().has(target));
+            if has_named_runs || self.siblings().summary().elements > 0 {
+                self.stored_bytes()
+            } else {
+                0
+            }
+        };
+        let is_large =
+            self.is_large() || min_bytes.is_some_and(|min| written.sum::<usize>() + stored() > min);
+        for entry in entries.iter_mut().filter(|_| is_large) {
+            if let Payload::List { items, .. } = &mut entry.payload {
+                *items = ListItems::Positioned(items.to_tree());
+            }
+        }
+        is_large
+    }
+
     /// Returns an entry that repeats the newest TTL write, with its timestamp but without its
     /// value. If later writes have kept the key alive past that deadline, the entry is a tombstone,
     /// because an expired TTL would remove the write that repeats it.

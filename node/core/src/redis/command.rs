@@ -80,6 +80,12 @@ pub enum KeyOp {
     GetTtl,
     /// Returns the size of the key's record. Since feature level 9.
     GetSize,
+    /// Returns about `count` elements from a cursor on. Since feature level 9.
+    Scan {
+        kind: RedisType,
+        cursor: u64,
+        count: u64,
+    },
 }
 
 /// A Lua script on one key.

@@ -9,7 +9,7 @@ use super::execution::{Execution, element_size};
 use super::index::ElementIndex;
 use super::resolve::RedisType;
 use super::result::CommandError;
-use super::table::{Element, ScoreOrder, Table};
+use super::table::{Element, HashOrder, ScoreOrder, Table};
 use crate::version::SortedMap;
 
 #[derive(Debug, Clone)]
@@ -65,6 +65,10 @@ impl Elements {
         self.table.by_score(self.origin.as_ref().map(|index| &index.table))
     }
 
+    pub fn by_hash(&self) -> &HashOrder {
+        self.table.by_hash()
+    }
+
     pub fn changes(&self) -> &SortedMap<Bytes, ElementChange> {
         &self.changes
     }
@@ -91,6 +95,7 @@ impl Elements {
         let (cell, change) = match update {
             Update::Rewrite(cell) => (cell, REPLACED),
             Update::Increment(by) => {
+                run.check_increment(self.bytes())?;
                 let mut cell = self.get(name).cloned().unwrap_or_default();
                 let mut change = self.changes.get(name).copied().unwrap_or_default();
                 cell.add(by.into());

@@ -25,6 +25,8 @@ impl Default for KeyLimits {
 
 pub(super) struct Execution {
     pub limits: KeyLimits,
+    /// What the key stores beyond its elements, mostly for increments. It counts towards the limit.
+    pub overhead_bytes: usize,
     /// Whether the command is serialized with all other atomic commands.
     pub is_atomic: bool,
     /// Set by an operation that has passed over its whole collection.
@@ -32,9 +34,17 @@ pub(super) struct Execution {
 }
 
 impl Execution {
+    /// An increment adds an entry for each node start that makes one. Those of existing elements may
+    /// exceed the limit, but the record must still fit into a message.
+    pub fn check_increment(&self, bytes: usize) -> Result<(), CommandError> {
+        let fits = bytes + self.overhead_bytes <= 3 * VALUE_HARD_MAX_BYTES;
+        fits.then_some(()).ok_or(CommandError::CollectionTooLarge)
+    }
+
     /// A collection above the limit may still be changed if it does not grow.
     pub fn check_growth(&self, bytes: usize, growth: usize) -> Result<(), CommandError> {
-        let within_limit = growth == 0 || bytes + growth <= self.limits.collection_max_bytes;
+        let within_limit =
+            growth == 0 || bytes + self.overhead_bytes + growth <= self.limits.collection_max_bytes;
         within_limit.then_some(()).ok_or(CommandError::CollectionTooLarge)
     }
 }

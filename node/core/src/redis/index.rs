@@ -43,14 +43,33 @@ enum Entry<'a> {
 }
 
 impl IndexCache {
+    /// Whether commands on `set` can use this index without building any part of it.
+    pub fn is_complete(&self, set: &SiblingSet, now_ms: u64, scans: bool) -> bool {
+        let resolved = set.resolve(now_ms);
+        let is_complete = |index: &Arc<ElementIndex>| {
+            index.can_follow(&resolved)
+                && index.table.has_orders(index.kind == RedisType::SortedSet, scans)
+        };
+        resolved.kind.is_none_or(RedisType::is_single_value)
+            || self.0.as_ref().is_some_and(is_complete)
+    }
+
+    /// Makes the index describe `set`, and builds what it lacks to be [complete](Self::is_complete).
+    #[must_use]
+    pub fn completed(mut self, set: &SiblingSet, now_ms: u64, scans: bool) -> Self {
+        self.refresh(set, &set.resolve(now_ms), now_ms);
+        if let Some(index) = &self.0 {
+            (index.kind == RedisType::SortedSet).then(|| index.table.by_score(None));
+            scans.then(|| index.table.by_hash());
+        }
+        self
+    }
+
     /// Makes the index describe `set`, which was `resolved` at `now_ms`.
     pub(super) fn refresh(&mut self, set: &SiblingSet, resolved: &ResolvedKey<'_>, now_ms: u64) {
         let old = self.0.take();
         let Some(kind) = resolved.kind.filter(|kind| !kind.is_single_value()) else { return };
-        let is_usable = |old: &Arc<ElementIndex>| {
-            old.kind == kind && old.set.expiries(old.now_ms).has_same_past(&resolved.expiries)
-        };
-        self.0 = Some(match old.filter(is_usable) {
+        self.0 = Some(match old.filter(|old| old.can_follow(resolved)) {
             Some(index) => index.updated(set, resolved, now_ms),
             None => ElementIndex::build(set, kind, resolved, now_ms).into(),
         });
@@ -96,6 +115,11 @@ impl<'a> Entries<'a> {
 }
 
 impl ElementIndex {
+    fn can_follow(&self, resolved: &ResolvedKey<'_>) -> bool {
+        Some(self.kind) == resolved.kind
+            && self.set.expiries(self.now_ms).has_same_past(&resolved.expiries)
+    }
+
     fn build(set: &SiblingSet, kind: RedisType, resolved: &ResolvedKey<'_>, now_ms: u64) -> Self {
         let siblings = set.siblings().iter().filter_map(Entry::from_sibling);
         let entries = Vec::from_iter(siblings.chain(set.increments().runs().map(Entry::Run)));

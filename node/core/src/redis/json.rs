@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 
 use super::change::PendingEntry;
 use super::key::RedisKey;
-use super::list;
 use super::resolve::RedisType;
 
 use super::Score;
+use crate::version::list_items::{ListItems, pack};
 use crate::version::sibling::Payload;
 
 /// The media type of this encoding. A `redis` bucket stores such a value as a collection.
@@ -144,9 +144,7 @@ impl Payload {
     pub fn readable_value(&self) -> Option<Bytes> {
         match self {
             Self::Scored { score, .. } => Some(f64::from(Score::decode(score)?).to_string().into()),
-            Self::List { items, .. } => {
-                Some(encode_list(Vec::from_iter(list::decode(items)).iter()))
-            }
+            Self::List { items, .. } => Some(encode_list(items.to_tree().values())),
             other => other.value().cloned(),
         }
     }
@@ -187,7 +185,8 @@ pub fn decode(
         Collection::List(items) if items.is_empty() => Ok(Vec::new()),
         Collection::List(items) => {
             let items: Result<Vec<_>, _> = items.into_iter().map(Text::into_bytes).collect();
-            let list = Payload::List { items: list::encode(items?.iter()), keeps_ttl: false };
+            let list =
+                Payload::List { items: ListItems::Packed(pack(items?.iter())), keeps_ttl: false };
             return Ok(vec![entry(list, expires_ms)]);
         }
         Collection::SortedSet(members) => members.into_iter().map(scored).collect(),

@@ -33,7 +33,7 @@ use super::result::{CommandError, OpResult, Output};
 use super::score::Score;
 use super::string::RedisString;
 use super::value::Value;
-use super::{hash, set, sorted_set};
+use super::{hash, scan, set, sorted_set};
 use crate::version::SiblingSet;
 
 /// How much of the key the commands have overwritten.
@@ -160,7 +160,18 @@ impl RedisKey {
     pub fn apply(&mut self, command: &KeyCommand) -> OpResult {
         let (kind, expires_ms) = (self.kind(), self.expires_ms);
         let previous = if command.return_value { self.value() } else { None };
-        let mut run = Execution { limits: self.limits, is_atomic: self.is_atomic, scanned: false };
+        let overhead_bytes =
+            if self.overwrite == Overwrite::Nothing && self.value.as_elements().is_some() {
+                self.overhead_bytes
+            } else {
+                0
+            };
+        let mut run = Execution {
+            limits: self.limits,
+            overhead_bytes,
+            is_atomic: self.is_atomic,
+            scanned: false,
+        };
         let replaces = matches!(command.op, KeyOp::Set(..) | KeyOp::Delete | KeyOp::SetExpiry(_));
         let output = match self.string() {
             // The command must return the old value, but the key is not a string.
@@ -251,6 +262,9 @@ impl RedisKey {
                     _ => hash::get(all, names.as_deref()),
                 })
             }),
+            KeyOp::Scan { kind, cursor, count } => {
+                self.on_elements(*kind, |all| Ok(scan::scan(all, *cursor, *count)))
+            }
             KeyOp::RemoveElements(kind, names) => {
                 self.on_elements(*kind, |all| Ok(Output::Count(all.remove(names))))
             }

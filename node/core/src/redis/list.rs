@@ -1,21 +1,16 @@
-//! Operations and the stored form of Redis lists.
+//! Operations on Redis lists.
 //!
 //! Concurrent changes of a list cannot merge: two pops would return the same item. A list is
 //! therefore one value, which only atomic operations change. It ranks and expires exactly like a
 //! string, so a plain `SET` or `DEL` is ordered with those operations in the same way.
-//!
-//! ```text
-//! list = (length item)*        length in LEB128
-//! ```
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::execution::{Execution, element_size};
+use super::execution::{ELEMENT_OVERHEAD_BYTES, Execution, element_size};
 use super::index_range::IndexRange;
 use super::result::{CommandError, Output};
-use crate::version::SortedMap;
-use crate::version::reader::{Reader, put_number};
+use crate::version::list_items::{ItemTree, SPACING, evenly_spaced};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ListEnd {
@@ -62,14 +57,10 @@ pub enum ListOp {
     Trim(IndexRange),
 }
 
-/// The distance between the keys of pushed items, which leaves room for inserts.
-const SPACING: i64 = 1 << 16;
-
 /// The working copy of a list.
 #[derive(Debug, Clone, Default)]
 pub(super) struct List {
-    /// The keys only order the items. An item's index is its rank.
-    items: SortedMap<i64, Bytes>,
+    items: ItemTree,
     bytes: usize,
     /// Set by each operation that changes the list.
     pub is_changed: bool,
@@ -80,13 +71,13 @@ fn to_usize(count: u64) -> usize {
 }
 
 impl List {
-    pub fn new(items: impl Iterator<Item = Bytes>) -> Self {
-        let items: SortedMap<_, _> = (0..).map(|index| index * SPACING).zip(items).collect();
-        Self {
-            bytes: items.values().map(|item| element_size(item, 0)).sum(),
-            items,
-            is_changed: false,
-        }
+    pub fn new(items: ItemTree) -> Self {
+        let bytes = items.summary().0 + items.len() * ELEMENT_OVERHEAD_BYTES;
+        Self { items, bytes, is_changed: false }
+    }
+
+    pub fn tree(&self) -> &ItemTree {
+        &self.items
     }
 
     pub fn len(&self) -> usize {
@@ -192,7 +183,7 @@ impl List {
             (Some(previous), None) => previous + SPACING,
             (Some(previous), Some(next)) if next - previous > 1 => previous.midpoint(next),
             (Some(_), Some(_)) => {
-                *self = Self::new(self.items().cloned());
+                self.items = evenly_spaced(self.items().cloned());
                 return self.insert(index, item);
             }
         };
@@ -209,19 +200,4 @@ impl List {
         (self.bytes, self.is_changed) = (self.bytes - element_size(&item, 0), true);
         Some(item)
     }
-}
-
-pub(super) fn encode<'a>(items: impl Iterator<Item = &'a Bytes> + Clone) -> Bytes {
-    let mut out = Vec::with_capacity(items.clone().map(|item| item.len() + 2).sum());
-    for item in items {
-        put_number(&mut out, item.len() as u64);
-        out.extend_from_slice(item);
-    }
-    out.into()
-}
-
-/// Returns the items of a stored list, which share its memory.
-pub fn decode(list: &Bytes) -> impl Iterator<Item = Bytes> + '_ {
-    let mut reader = Reader::shared(list);
-    std::iter::from_fn(move || reader.value("a list").ok())
 }

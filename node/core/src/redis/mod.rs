@@ -8,7 +8,7 @@
 //! - Commands: [`command`] defines them, [`properties`] describes their rights, consistency and
 //!   cost, and [`result`] is what they return.
 //! - Reading a record: [`resolve`] finds its type and TTL by the rules of `expiry`, and `index` puts
-//!   its elements into a `table`. An [`excerpt`] decodes only a few of them.
+//!   its elements into a `table`. `scan` pages through that.
 //! - Running: [`key`] holds a `value`, and passes each operation to `string`, `hash`, `set`,
 //!   [`sorted_set`] or [`list`]. Three of those share `elements`, and numbers share `cell`.
 //! - Writing: `change` turns what the commands did into entries, and `timing` dates them.
@@ -18,7 +18,6 @@ mod cell;
 mod change;
 pub mod command;
 mod elements;
-pub mod excerpt;
 mod execution;
 pub(crate) mod expiry;
 mod hash;
@@ -34,6 +33,7 @@ pub mod planted;
 pub mod properties;
 pub mod resolve;
 pub mod result;
+mod scan;
 mod score;
 mod set;
 pub mod sorted_set;
@@ -44,7 +44,6 @@ mod value;
 
 pub use change::{KeyChange, PendingEntry};
 pub use command::{Condition, Expiry, KeyCommand, KeyOp, Script};
-pub use excerpt::LazySet;
 pub use execution::{ELEMENT_OVERHEAD_BYTES, KeyLimits};
 pub use index::IndexCache;
 pub use index_range::IndexRange;

@@ -10,6 +10,7 @@ use bytes::Bytes;
 use super::command::{Condition, Expiry, KeyCommand, KeyOp};
 use super::index_range::IndexRange;
 use super::list::ListOp;
+use super::scan::SINGLE_PAGE_MAX;
 use super::score::Score;
 use super::sorted_set::SortedSetOp;
 use crate::access::Rights;
@@ -111,6 +112,9 @@ impl KeyCommand {
             KeyOp::Get | KeyOp::GetTtl | KeyOp::GetSize => read(Merging, Lookup, NOTHING),
             KeyOp::GetElements(_, Some(names)) => read(Merging, Lookup, Names(names)),
             KeyOp::GetElements(_, None) => read(Merging, Range(IndexRange::ALL), NOTHING),
+            KeyOp::Scan { count, .. } => {
+                read(Merging, Range(IndexRange::first(SINGLE_PAGE_MAX.max(*count))), NOTHING)
+            }
             KeyOp::Set(value, expiry) => {
                 let consistency = merges_if(is_blind && *expiry != Expiry::Keep);
                 write(Replace, consistency, Lookup, Values(from_ref(value)))

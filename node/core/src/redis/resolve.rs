@@ -16,7 +16,7 @@ use super::expiry::{Expiries, TtlSetting, TtlSettings};
 
 use crate::version::counter::{IncrementRun, Target};
 use crate::version::dot::Dot;
-use crate::version::rank::Rank;
+use crate::version::rank::{Rank, WriteTime};
 use crate::version::set::SiblingSet;
 use crate::version::sibling::{Payload, Sibling};
 
@@ -84,6 +84,26 @@ impl SiblingSet {
         ranks.filter(|rank| !expiries.removes_element(*rank)).max()
     }
 
+    pub fn kind(&self, now_ms: u64) -> Option<RedisType> {
+        self.resolve(now_ms).kind
+    }
+
+    pub fn expires_ms(&self, now_ms: u64) -> Option<u64> {
+        self.resolve(now_ms).expires_ms
+    }
+
+    fn has_surviving_run(&self, target: Target, expiries: &Expiries<'_>) -> bool {
+        let survives = |run: IncrementRun<'_>| run.last > expiries.removed_count(run.first.actor);
+        if expiries.newest_past().is_none() {
+            return self.increments().runs_with_target(target).any(survives);
+        }
+        // Usually all have expired, and the times of the lanes show that without a pass.
+        let recent =
+            self.timeline().lanes.search(|last| !expiries.removes_until(WriteTime(last.0)));
+        let mut runs = recent.flat_map(|(lane, _)| self.increments().runs_on(*lane));
+        runs.any(|run| run.counter.target() == target && survives(run))
+    }
+
     /// Resolves the key at `now_ms` (Unix milliseconds).
     pub(super) fn resolve(&self, now_ms: u64) -> ResolvedKey<'_> {
         let expiries = self.expiries(now_ms);
@@ -97,10 +117,7 @@ impl SiblingSet {
         let kind = match newest {
             Some((.., sibling)) => sibling.payload.kind(),
             None => {
-                let survives =
-                    |run: IncrementRun<'_>| run.last > expiries.removed_count(run.first.actor);
-                let is_present =
-                    |target: &Target| self.increments().runs_with_target(*target).any(survives);
+                let is_present = |target: &Target| self.has_surviving_run(*target, &expiries);
                 [Target::Key, Target::Field, Target::Score]
                     .into_iter()
                     .find(is_present)

@@ -58,6 +58,8 @@ pub enum Output {
     Item(Option<Bytes>),
     Items(Vec<Bytes>),
     Positions(Vec<u64>),
+    /// The next cursor of a scan, and its elements.
+    Page(u64, Box<Output>),
     Fingerprint(Bytes),
     /// Encoded by the script engine.
     ScriptReply(Bytes),
@@ -89,6 +91,7 @@ impl Output {
             Self::Scores(all) => all.len(),
             Self::Scored(all) => all.len(),
             Self::Positions(all) => all.len(),
+            Self::Page(_, page) => page.elements(),
             _ => 0,
         }
     }
@@ -96,6 +99,7 @@ impl Output {
     fn content_bytes(&self) -> usize {
         match self {
             Self::Decimal(text) | Self::Fingerprint(text) | Self::ScriptReply(text) => text.len(),
+            Self::Page(_, page) => page.content_bytes(),
             Self::Item(item) => item.as_ref().map_or(0, Bytes::len),
             Self::Values(all) => all.iter().flatten().map(Bytes::len).sum(),
             Self::Fields(all) => all.iter().map(|(name, value)| name.len() + value.len()).sum(),

@@ -1,9 +1,10 @@
-//! The fields or members of a key, by name and by score.
+//! The fields or members of a key, by name, by score and by the hash of the name.
 
 use std::sync::OnceLock;
 
 use bytes::Bytes;
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::cell::Cell;
 use super::execution::element_size;
@@ -11,6 +12,7 @@ use super::score::Score;
 use crate::version::{Dot, SortedMap};
 
 pub(super) type ScoreOrder = SortedMap<(Score, Bytes), ()>;
+pub(super) type HashOrder = SortedMap<(u64, Bytes), ()>;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(super) struct Element {
@@ -24,11 +26,18 @@ pub(super) struct Table {
     by_name: SortedMap<Bytes, Element>,
     /// Built when a command first needs it, and kept up to date from then on.
     by_score: OnceLock<ScoreOrder>,
+    /// Likewise, for scans.
+    by_hash: OnceLock<HashOrder>,
     bytes: usize,
 }
 
 fn size(name: &Bytes, element: &Element) -> usize {
     element_size(name, element.cell.bytes())
+}
+
+/// A hash is a scan's cursor, so it is the same on all nodes, above 0, and fits any client's integer.
+fn hashed(name: &Bytes) -> (u64, Bytes) {
+    ((xxh3_64(name) >> 33).max(1), name.clone())
 }
 
 fn reorder(order: &mut ScoreOrder, name: &Bytes, old: Option<&Element>, new: Option<&Element>) {
@@ -43,7 +52,7 @@ fn reorder(order: &mut ScoreOrder, name: &Bytes, old: Option<&Element>, new: Opt
 impl Table {
     pub fn new(by_name: SortedMap<Bytes, Element>) -> Self {
         let bytes = by_name.iter().map(|(name, element)| size(name, element)).sum();
-        Self { by_name, by_score: OnceLock::new(), bytes }
+        Self { by_name, by_score: OnceLock::new(), by_hash: OnceLock::new(), bytes }
     }
 
     pub fn by_name(&self) -> &SortedMap<Bytes, Element> {
@@ -76,10 +85,23 @@ impl Table {
         })
     }
 
+    pub fn by_hash(&self) -> &HashOrder {
+        self.by_hash.get_or_init(|| self.by_name.keys().map(|name| (hashed(name), ())).collect())
+    }
+
+    pub fn has_orders(&self, by_score: bool, by_hash: bool) -> bool {
+        (!by_score || self.by_score.get().is_some()) && (!by_hash || self.by_hash.get().is_some())
+    }
+
     /// Sets or removes an element, and returns whether it existed.
     pub fn set(&mut self, name: &Bytes, new: Option<Element>) -> bool {
         if let Some(order) = self.by_score.get_mut() {
             reorder(order, name, self.by_name.get(name), new.as_ref());
+        }
+        match self.by_hash.get_mut() {
+            Some(order) if new.is_none() => _ = order.remove(&hashed(name)),
+            Some(order) if !self.by_name.contains_key(name) => _ = order.insert(hashed(name), ()),
+            _ => {}
         }
         self.bytes += new.as_ref().map_or(0, |new| size(name, new));
         let old = match new {

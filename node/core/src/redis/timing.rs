@@ -58,9 +58,8 @@ impl WriteTiming {
         let replaced = replaced.filter(|ttl| ttl.is_change && expiries.precede(ttl));
         let WriteTime(since_ms) =
             replaced.map(|ttl| ttl.since(read.timeline())).fold(WriteTime(now_ms), Ord::min);
-        // An actor can occur twice. The map keeps its last entry, which has the highest count.
-        let after_gaps = read.context().runs().map(|(first, last)| (first.actor, last));
-        let seen = read.context().vector().chain(after_gaps).filter(|_| has_deadline).collect();
+        let seen =
+            if has_deadline { read.context().highest_counts() } else { VersionVector::new() };
         self.read.get_or_insert_default().details = TtlDetails { since_ms: Some(since_ms), seen };
         self
     }

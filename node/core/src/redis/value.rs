@@ -3,10 +3,10 @@
 use super::cell::Cell;
 use super::elements::Elements;
 use super::index::IndexCache;
-use super::list::{self, List};
+use super::list::List;
 use super::resolve::{RedisType, ResolvedKey};
 use super::string::RedisString;
-use crate::version::SiblingSet;
+use crate::version::{Payload, SiblingSet};
 
 #[derive(Debug, Clone, Default)]
 pub(super) enum Value {
@@ -21,13 +21,14 @@ pub(super) enum Value {
 impl Value {
     /// `index` must describe `set`.
     pub fn read(set: &SiblingSet, resolved: &ResolvedKey<'_>, index: &IndexCache) -> Self {
-        let text = resolved.text.and_then(|(_, sibling)| sibling.payload.value());
+        let text = resolved.text.map(|(_, sibling)| &sibling.payload);
         match (resolved.kind, &index.0, text) {
             (None, ..) => Self::Missing,
             (_, Some(index), _) => Self::Elements(Elements::from_index(index).into()),
-            (Some(RedisType::List), _, Some(items)) => Self::List(List::new(list::decode(items))),
+            (.., Some(Payload::List { items, .. })) => Self::List(List::new(items.to_tree())),
             _ => {
-                let mut cell = text.cloned().map(Cell::new).unwrap_or_default();
+                let mut cell =
+                    text.and_then(Payload::value).cloned().map(Cell::new).unwrap_or_default();
                 let runs = set.increments().runs().filter_map(|run| resolved.visible_run(run));
                 runs.for_each(|run| cell.add(run.amount()));
                 Self::String(RedisString::new(cell))

@@ -13,6 +13,7 @@ use crate::version::rank::Rank;
 use crate::version::reader::{CodecError, Reader};
 use crate::version::record::Record;
 use crate::version::timeline::{TIMELINE_VERSION, Timeline};
+use crate::version::{SiblingSet, Trailer};
 
 /// How long a key stays visible to reads. A longer time compares greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,14 +46,58 @@ impl Visibility {
         };
         deadline_ms.map_or(Self::Always, until)
     }
+
+    /// A TTL never exceeds its deadline, which leaves pairs for the other variants.
+    fn encode(self) -> [u64; 2] {
+        match self {
+            Self::Never => [0, 1],
+            Self::Always => [0, 2],
+            Self::Until { expires_ms, ttl_ms } => [expires_ms, ttl_ms],
+        }
+    }
+
+    fn decode(numbers: [u64; 2]) -> Self {
+        match numbers {
+            [0, 1] => Self::Never,
+            [0, 2] => Self::Always,
+            [expires_ms, ttl_ms] => Self::Until { expires_ms, ttl_ms },
+        }
+    }
 }
 
 impl RecordSummary {
     /// Summarizes an encoded record. An invalid record is never visible.
     pub fn from_record(record: &[u8]) -> Self {
+        if let Some(Trailer { incarnation, visibility: [a, b, c, d], .. }) = Trailer::of(record) {
+            let [any, latest] = [[a, b], [c, d]].map(Visibility::decode);
+            return Self { incarnation, any, latest };
+        }
         Record::set_bytes(record)
             .and_then(|set| Self::read(Reader::new(set)).ok())
             .unwrap_or_default()
+    }
+
+    /// Returns the visibility for the trailer of a large collection, without a pass over it.
+    pub(crate) fn encode_visibility(set: &SiblingSet) -> [u64; 4] {
+        let any = match set.siblings().summary().newest_named {
+            None => {
+                let values = set.siblings().values().filter(|sibling| sibling.has_value());
+                values
+                    .map(|one| Visibility::from_deadline(one.timestamp, one.expires_ms))
+                    .max()
+                    .unwrap_or_default()
+            }
+            Some(_) => Visibility::Always,
+        };
+        let latest = match set.expiries(0).current().filter(|ttl| ttl.deadline_ms.is_some()) {
+            _ if set.kind(0).is_none() => Visibility::Never,
+            Some(ttl) if set.kind(u64::MAX).is_none() => {
+                Visibility::from_deadline(ttl.rank.timestamp, ttl.deadline_ms)
+            }
+            _ => Visibility::Always,
+        };
+        let [[a, b], [c, d]] = [any, latest].map(Visibility::encode);
+        [a, b, c, d]
     }
 
     fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {
@@ -127,7 +172,7 @@ struct Entries<'a> {
     siblings: Reader<'a>,
     actors: Option<&'a [Actor]>,
     /// The newest string entry; `element` is the newest field or member.
-    text: Option<(Rank, SiblingHeader<'a>)>,
+    text: Option<(Rank, SiblingHeader)>,
     element: Option<Rank>,
     /// The last dot of each range of increments.
     increments: SmallVec<[Dot; 4]>,
@@ -159,10 +204,10 @@ impl Entries<'_> {
 }
 
 #[inline(always)]
-fn for_each_sibling<'a>(
-    reader: &mut Reader<'a>,
+fn for_each_sibling(
+    reader: &mut Reader<'_>,
     actors: Option<&[Actor]>,
-    mut visit: impl FnMut(Dot, SiblingHeader<'a>),
+    mut visit: impl FnMut(Dot, SiblingHeader),
 ) -> Result<(), CodecError> {
     for _ in 0..reader.number("siblings")? {
         let dot = match actors {

@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! set      = version(1) context count sibling*            siblings sorted by dot; lowest version that fits
-//!          | 4 fields(1) [incarnation] [register] set     an envelope around any other version; fields: 1, 2
+//!          | 4 fields(1) [incarnation] [register] set     an envelope around any other version; fields: 1, 2, 4 large
 //! context  = count (actor count)* count dot*              vector sorted by actor, cloud sorted by dot
 //! actor    = tag(8, big-endian) serial
 //! dot      = actor count
@@ -19,6 +19,7 @@
 //!            64 a set member (its name follows);
 //!            version 6 adds: 1 + 32 + 64 a member of a sorted set (its name precedes the score),
 //!            128 the value is a list (with 1, and 4 or 8)
+//!            a large list adds 2, and has its positions where the content type would be
 //! ```
 //! Numbers without a stated width are LEB128 in their shortest form. A context's *cloud* holds the
 //! dots that are not contiguous with its version vector.
@@ -35,13 +36,13 @@ use sha2::{Digest as _, Sha256};
 use super::counter::Target;
 use super::dot::Dot;
 use super::reader::{CodecError, Reader, bounded_vec, put_dot, put_number};
-use super::register::{Ballot, Register};
-use super::set::SiblingSet;
+use super::register::Ballot;
+use super::set::{Register, SiblingSet};
 use super::sibling::{Payload, Sibling};
 use super::timeline::TIMELINE_VERSION;
 use super::version_vector::Context;
 pub(crate) use sibling::{SiblingHeader, put_sibling};
-use table::{OmittedElements, TABLE_VERSION};
+use table::TABLE_VERSION;
 
 /// The base layout. Sets use it whenever possible, so that every version of Kvasir can read them.
 pub const SET_VERSION: u8 = 1;
@@ -59,13 +60,16 @@ pub const FOLDED_VERSION: u8 = 7;
 /// Each bit of an envelope's second byte announces a field.
 const FIELD_INCARNATION: u8 = 1;
 const FIELD_REGISTER: u8 = 2;
+/// Marks a large collection, and has no further bytes.
+const FIELD_LARGE: u8 = 4;
 
 /// Minimum size of an actor and a count.
 const ROW_MIN_BYTES: usize = 10;
 /// Minimum size of a sibling, which is that of a tombstone.
 const SIBLING_MIN_BYTES: usize = ROW_MIN_BYTES + 9;
 
-/// Hash of a set's canonical bytes: the first 16 bytes of SHA-256. Equal digests mean equal sets.
+/// Hash of a set: the first 16 bytes of the SHA-256 of its encoding, or for a large collection a
+/// hash over its entries. Equal digests mean equal sets.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Digest(pub [u8; 16]);
 
@@ -102,7 +106,8 @@ impl SiblingSet {
         let values = 32 * self.siblings().len() + siblings.prefix_bytes + siblings.value_bytes;
         16 * (1 + self.context().vector().len())
             + values
-            + self.register().map_or(0, Register::size_estimate)
+            + self.register().map_or(0, |register| 64 + 16 * register.receipts.len())
+            + self.proposal().filter(|_| !self.is_large()).map_or(0, Self::size_estimate)
     }
 
     /// Returns about the encoded size of a Redis key, from the usual length of each kind of entry.
@@ -122,24 +127,22 @@ impl SiblingSet {
     }
 
     pub fn encode_into(&self, out: &mut Vec<u8>) {
-        self.encode_with(&OmittedElements::default(), out);
-    }
-
-    /// Appends the canonical bytes of a partly decoded set, reinserting its `omitted` elements.
-    pub(crate) fn encode_with(&self, omitted: &OmittedElements<'_>, out: &mut Vec<u8>) {
         let (cleared, register) = (self.incarnation() > 0, self.register());
-        if cleared || register.is_some() {
-            let fields = if cleared { FIELD_INCARNATION } else { 0 };
-            out.extend([ENVELOPE_VERSION, fields | register.map_or(0, |_| FIELD_REGISTER)]);
+        let bit = |is_present, field| if is_present { field } else { 0 };
+        let fields = bit(cleared, FIELD_INCARNATION)
+            | bit(register.is_some(), FIELD_REGISTER)
+            | bit(self.is_large(), FIELD_LARGE);
+        if fields != 0 {
+            out.extend([ENVELOPE_VERSION, fields]);
             if cleared {
                 put_number(out, self.incarnation());
             }
-            register.into_iter().for_each(|register| register.encode_into(out));
+            register.into_iter().for_each(|one| one.encode_into(out, self.encode_proposal()));
         }
         let version = self.version();
         out.push(version);
         if version >= TABLE_VERSION {
-            return table::put_set(out, self, version, omitted);
+            return table::put_set(out, self, version);
         }
         put_context(out, self.context());
         put_number(out, self.siblings().len() as u64);
@@ -147,6 +150,29 @@ impl SiblingSet {
             put_dot(out, dot);
             put_sibling(out, sibling);
         }
+    }
+
+    fn encode_proposal(&self) -> Option<Vec<u8>> {
+        let proposal = self.proposal()?;
+        match self.is_large() {
+            true => Some(
+                [&proposal.entry_digest().0[..], &self.patch_to(proposal, usize::MAX)?].concat(),
+            ),
+            false => Some(proposal.encode()),
+        }
+    }
+
+    fn read_proposal(&self, mut reader: Reader<'_>) -> Result<Self, CodecError> {
+        let nested = CodecError::NotCanonical("a proposal has a register of its own");
+        if !self.is_large() {
+            return { reader }
+                .accepted_ballot()?
+                .map_or_else(|| Self::read(reader), |_| Err(nested));
+        }
+        let digest = reader.take(size_of::<Digest>(), "a proposal")?;
+        let proposal = self.clone().patched(reader.rest())?;
+        proposal.check_digest(digest)?;
+        if proposal.register().is_none() { Ok(proposal) } else { Err(nested) }
     }
 
     /// Returns the lowest layout version that can represent this set.
@@ -179,32 +205,32 @@ impl SiblingSet {
     }
 
     pub fn digest(&self) -> Digest {
-        Digest::from_encoded(&self.encode())
+        if self.is_large() { self.entry_digest() } else { Digest::from_encoded(&self.encode()) }
     }
 
     /// Reads a set that takes up the rest of the input.
-    pub(crate) fn read(reader: Reader<'_>) -> Result<Self, CodecError> {
-        Self::read_omitting(reader, |_, _| false)
-    }
-
-    /// Like [`Self::read`], but leaves out the version 3 siblings for which `omit` returns true.
-    /// `omit` gets a reader at the sibling, and may advance it past the sibling.
-    pub(crate) fn read_omitting<'a>(
-        mut reader: Reader<'a>,
-        omit: impl FnMut(table::EncodedSibling<'a>, &mut Reader<'a>) -> bool,
-    ) -> Result<Self, CodecError> {
+    pub(crate) fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {
+        let is_large = Self::is_encoded_large(reader.rest());
         let (incarnation, register, version) = reader.envelope(Register::read)?;
         let set = match version {
-            TABLE_VERSION.. => table::read_set(&mut reader, version, omit)?,
+            TABLE_VERSION.. => table::read_set(&mut reader, version)?,
             _ => reader.set(version)?,
         };
         reader.end()?;
-        match set.version() == version {
-            true => Ok(set.in_incarnation(incarnation).with_register(register)),
-            false => {
-                Err(CodecError::NotCanonical("a record uses a newer format version than it needs"))
-            }
+        if set.version() != version {
+            return Err(CodecError::NotCanonical(
+                "a record uses a newer format version than it needs",
+            ));
         }
+        let set = set.in_incarnation(incarnation).marked_large(is_large);
+        let Some((register, open)) = register else { return Ok(set) };
+        let open = open.map(|open| set.read_proposal(open)).transpose()?.map(Into::into);
+        Ok(set.with_register(Some(Register { open, ..register })))
+    }
+
+    /// Reads [`Self::is_large`] from an encoded set.
+    pub fn is_encoded_large(bytes: &[u8]) -> bool {
+        matches!(bytes, [ENVELOPE_VERSION, fields, ..] if fields & FIELD_LARGE != 0)
     }
 }
 
@@ -250,7 +276,7 @@ impl Reader<'_> {
                 });
             }
         };
-        if !(1..=FIELD_INCARNATION | FIELD_REGISTER).contains(&fields) {
+        if !(1..=FIELD_INCARNATION | FIELD_REGISTER | FIELD_LARGE).contains(&fields) {
             return Err(invalid);
         }
         let incarnation =

@@ -147,7 +147,7 @@ fn to_run<'a>((first, (last, counter)): (&Dot, &'a (u64, Counter))) -> Increment
 /// The increments that have not been superseded. Adjacent runs of the same counter are coalesced.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Increments {
-    runs: SortedMap<Dot, (u64, Counter), RunSummary>,
+    pub(super) runs: SortedMap<Dot, (u64, Counter), RunSummary>,
     index: LazyIndex,
 }
 
@@ -157,7 +157,9 @@ impl Increments {
     }
 
     /// The runs must be disjoint and coalesced.
-    pub(super) fn from_canonical(runs: Vec<(Dot, (u64, Counter))>) -> Self {
+    pub(super) fn from_canonical(
+        runs: impl Into<SortedMap<Dot, (u64, Counter), RunSummary>>,
+    ) -> Self {
         Self { runs: runs.into(), index: LazyIndex::new() }
     }
 
@@ -207,6 +209,19 @@ impl Increments {
     fn index(&self) -> Option<&LaneIndex> {
         let runs = || self.runs().map(|run| (run.counter.name_hash(), run.first));
         (!self.runs.is_small()).then(|| self.index.get_or_build(runs))
+    }
+
+    /// Takes over the index of an equal value, so that it need not be built again.
+    pub(super) fn adopt_index(&mut self, equal: &Self) {
+        self.index.clone_from(&equal.index);
+    }
+
+    /// Returns at least the runs that `other` does not have too.
+    pub(super) fn runs_beyond<'a>(
+        &'a self,
+        other: &'a Self,
+    ) -> impl Iterator<Item = IncrementRun<'a>> {
+        self.runs.beyond(&other.runs).map(to_run)
     }
 
     /// Returns the first dots of the runs that are not the same in `other`, in either direction.
@@ -272,7 +287,8 @@ impl Increments {
 
     /// Merges the increments of another replica, given both contexts, and returns whether they
     /// changed. A dot stays if both have it, or if one has it and the other's context does not
-    /// cover it. Only the runs that the other context touches are visited.
+    /// cover it. Only
+    /// the runs that differ, or that the other context touches, are visited.
     pub(super) fn merge_in(
         &mut self,
         context: &Context,
@@ -282,11 +298,16 @@ impl Increments {
         if self.is_empty() && other.is_empty() {
             return false;
         }
-        let touched =
-            other_context.ranges().flat_map(|(first, last)| self.overlapping(first, last));
-        let is_confirmed =
-            |run: &IncrementRun<'_>| other.within(run.first, run.last).next() == Some(*run);
-        let mut touched: SmallVec<[_; 2]> = touched.filter(|run| !is_confirmed(run)).collect();
+        let is_disputed =
+            |run: &IncrementRun<'_>| other.within(run.first, run.last).next() != Some(*run);
+        let mut touched: SmallVec<[_; 2]> =
+            if self.runs.resembles(&other.runs) || other_context.range_count() > self.runs.len() {
+                self.runs_beyond(other).filter(is_disputed).collect()
+            } else {
+                let touched =
+                    other_context.ranges().flat_map(|(first, last)| self.overlapping(first, last));
+                touched.filter(is_disputed).collect()
+            };
         touched.sort_unstable_by_key(|run| run.first);
         touched.dedup_by_key(|run| run.first);
         let mut merged = Self::new();
@@ -297,7 +318,10 @@ impl Increments {
                 merged.add(IncrementRun { counter: both.counter.max(run.counter), ..both });
             }
         }
-        other.runs().flat_map(|run| run.outside(context)).for_each(|part| merged.add(part));
+        other
+            .runs_beyond(self)
+            .flat_map(|run| run.outside(context))
+            .for_each(|part| merged.add(part));
         if merged.runs().eq(touched.iter().copied()) {
             return false;
         }

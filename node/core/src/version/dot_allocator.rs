@@ -172,7 +172,11 @@ impl DotAllocator {
         let taken = self.next_serial.load(Ordering::SeqCst);
         let current =
             record.and_then(|record| Some((self.current_actor(record)?, record.set.context())));
-        for (actor, count) in context.rows_of_tag(self.tag) {
+        let known = record.map_or(const { &Context::new() }, |record| record.set.context());
+        for (Dot { actor, .. }, count) in context.ranges_beyond(known) {
+            if actor.tag != self.tag {
+                continue;
+            }
             if actor.base().serial >= taken {
                 return Err(ContextRefused::SerialNotTaken { actor, taken });
             }

@@ -36,7 +36,6 @@ use super::hybrid_clock::Timestamp;
 
 use super::set::SiblingSet;
 use super::sibling::Sibling;
-use super::version_vector::Context;
 
 /// The maximum number of siblings in one reply. Clients cannot create more under one key.
 const OUTRANKED_MAX: usize = crate::limits::SIBLINGS_MAX;
@@ -90,11 +89,14 @@ impl SiblingSet {
         });
         let (&written_dot, written_sibling) =
             plain.max_by_key(|(dot, sibling)| sibling.rank(**dot))?;
-        if self.has_elements() && self.has_uncovered_elements(delta.context()) {
+        if self.has_elements() && self.has_uncovered_elements(delta) {
             return Some(Outranked { dots: Vec::new(), timestamp: written_sibling.timestamp });
         }
         let rank = (written_sibling.timestamp, written_dot);
-        let all = self.siblings().iter().map(|(&dot, sibling)| (sibling.timestamp, dot));
+        let all = self
+            .siblings()
+            .beyond(delta.siblings())
+            .map(|(&dot, sibling)| (sibling.timestamp, dot));
         // An atomic write that has read this write is ordered after it, and needs no new round.
         let follows = |(timestamp, dot): (Timestamp, Dot)| {
             timestamp == written_sibling.timestamp && dot.actor.succeeds(written_dot.actor)
@@ -110,10 +112,13 @@ impl SiblingSet {
         Some(Outranked { dots: above.into_iter().map(|(_, dot)| dot).collect(), timestamp })
     }
 
-    fn has_uncovered_elements(&self, covered: &Context) -> bool {
-        let elements = self.siblings().iter().filter(|(_, sibling)| sibling.is_element());
-        elements.map(|(dot, _)| dot).any(|dot| !covered.covers(dot))
-            || self.increments().runs().any(|run| !covered.missing(run.first, run.last).is_empty())
+    fn has_uncovered_elements(&self, delta: &SiblingSet) -> bool {
+        let (covered, mut siblings) = (delta.context(), self.siblings().beyond(delta.siblings()));
+        siblings.any(|(dot, sibling)| sibling.is_element() && !covered.covers(dot))
+            || self
+                .increments()
+                .runs_beyond(delta.increments())
+                .any(|run| !covered.missing(run.first, run.last).is_empty())
     }
 }
 
@@ -121,6 +126,7 @@ impl SiblingSet {
 mod tests {
     use super::*;
     use crate::version::Actor;
+    use crate::version::Context;
 
     fn dot(count: u64) -> Dot {
         Actor { tag: 1, serial: count }.dot(1)

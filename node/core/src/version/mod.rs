@@ -16,6 +16,8 @@
 //!   last-write-wins buckets, and [`equal`] handles the duplicates that retried writes leave.
 //! - Storage: [`codec`] encodes sibling sets, and [`record`] is the unit that a replica stores.
 //!   [`shape`] is a sibling set without its values.
+//! - Large collections: `entries` hashes them, a `patch` leads from one version to another, and
+//!   [`pieces`] is their stored form.
 //! - Writes: [`dot_allocator`] assigns dots (using `lanes` for increments) and validates incoming
 //!   contexts. [`token`] encodes a context for clients. [`register`] is the state of atomic
 //!   operations ([`crate::atomic`]).
@@ -33,11 +35,14 @@ pub mod codec;
 pub mod counter;
 pub mod dot;
 pub mod dot_allocator;
+mod entries;
 pub mod equal;
-pub mod excerpt;
 pub mod hybrid_clock;
 mod lanes;
+pub mod list_items;
 pub mod lww;
+mod patch;
+pub mod pieces;
 pub mod prune;
 pub(crate) mod rank;
 pub(crate) mod reader;
@@ -54,17 +59,18 @@ pub mod version_vector;
 pub mod view;
 
 pub use codec::Digest;
-pub use codec::table::OmittedElements;
 pub use counter::{Counter, Increments};
 pub use dot::{Actor, Dot};
 pub use dot_allocator::{ContextRefused, DotAllocator, LocalWrite};
 pub use equal::EqualSiblings;
 pub use hybrid_clock::{HybridClock, Timestamp};
+pub use list_items::ListItems;
 pub use lww::Outranked;
+pub use pieces::Trailer;
 pub use reader::CodecError;
 pub use record::Record;
-pub use register::{Ballot, Register};
-pub use set::SiblingSet;
+pub use register::Ballot;
+pub use set::{Register, SiblingSet};
 pub use shape::Shape;
 pub use sibling::{Payload, Sibling, Ttl};
 pub use siblings::{SiblingSummary, Siblings};

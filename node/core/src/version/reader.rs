@@ -30,6 +30,11 @@ pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     out.push(number as u8);
 }
 
+pub(crate) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_number(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
 pub(crate) fn put_actor(out: &mut Vec<u8>, actor: &Actor) {
     out.extend_from_slice(&actor.tag.to_be_bytes());
     put_number(out, actor.serial);
@@ -142,6 +147,12 @@ impl<'a> Reader<'a> {
 
     pub(crate) fn dot(&mut self) -> Result<Dot, CodecError> {
         Ok(Dot { actor: self.actor()?, count: self.number("a count")? })
+    }
+
+    /// Takes a byte string that has a structure of its own.
+    pub(crate) fn nested(&mut self, item: &'static str) -> Result<Self, CodecError> {
+        let length = self.count(item, 1)?;
+        Ok(Self { rest: self.take(length, item)?, ..*self })
     }
 
     pub(crate) fn value(&mut self, item: &'static str) -> Result<Bytes, CodecError> {

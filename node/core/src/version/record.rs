@@ -6,11 +6,13 @@
 //! ```text
 //! record = version(1) flags(1) [actor] set        flags: 1 an actor follows
 //! ```
+//! A large collection wraps this in [pieces](super::pieces).
 
 use bytes::Bytes;
 
-use super::codec::table::{EncodedSibling, OmittedElements};
+use super::codec::Digest;
 use super::dot::Actor;
+use super::pieces::{BASE, FRAGMENT, Trailer, trailer_bytes};
 use super::reader::{CodecError, Reader, put_actor};
 use super::register::Ballot;
 use super::set::SiblingSet;
@@ -37,35 +39,41 @@ impl Record {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        self.encode_with(&OmittedElements::default())
-    }
-
-    /// Encodes a modified [excerpt](Self::excerpt), reinserting the `omitted` elements.
-    pub fn encode_with(&self, omitted: &OmittedElements<'_>) -> Vec<u8> {
-        let mut out = Vec::with_capacity(
-            self.set.size_estimate() + omitted.0.iter().map(|span| span.length).sum::<usize>(),
-        );
-        out.extend([RECORD_VERSION, 0]);
-        if let Some(actor) = &self.current_actor {
-            out[1] = FLAG_CURRENT_ACTOR;
-            put_actor(&mut out, actor);
-        }
-        self.set.encode_with(omitted, &mut out);
+        let mut out = Vec::with_capacity(self.set.size_estimate());
+        out.push(RECORD_VERSION);
+        self.put_current_actor(&mut out);
+        self.set.encode_into(&mut out);
         out
     }
 
+    pub(crate) fn put_current_actor(&self, out: &mut Vec<u8>) {
+        out.push(self.current_actor.map_or(0, |_| FLAG_CURRENT_ACTOR));
+        self.current_actor.iter().for_each(|actor| put_actor(out, actor));
+    }
+
     /// Decodes a record, copying the values. Fails unless the bytes are exactly an output of
-    /// [`Self::encode`]. The caller must treat an unreadable record as an error, never as absent.
+    /// [`Self::encode`], or pieces. An unreadable record is an error, and must never count as absent.
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
-        Self::read(Reader::new(bytes), |_, _| false)
+        Self::read(Reader::new(bytes))
     }
 
     /// Like [`Self::decode`], but the values share the memory of `bytes`.
     pub fn decode_shared(bytes: &Bytes) -> Result<Self, CodecError> {
-        Self::read(Reader::shared(bytes), |_, _| false)
+        Self::read(Reader::shared(bytes))
     }
 
-    /// Returns the sibling set's bytes, which digests cover, or `None` if the header is invalid.
+    /// Returns the bytes that replicas hash to compare their records: the sibling set, or the digest
+    /// of a large collection. The last piece of one suffices.
+    pub fn compared_bytes(record: &[u8]) -> Option<&[u8]> {
+        Self::set_bytes(record).or_else(|| Some(&trailer_bytes(record)?[..size_of::<Digest>()]))
+    }
+
+    /// Returns the size of a stored record, given at least its last piece.
+    pub fn stored_bytes(record: &[u8]) -> usize {
+        Trailer::of(record).map_or(record.len(), |trailer| trailer.stored_bytes as usize)
+    }
+
+    /// Returns the sibling set's bytes, or `None` if the record is in pieces or invalid.
     pub fn set_bytes(record: &[u8]) -> Option<&[u8]> {
         let (head, rest) = record.split_first_chunk()?;
         match head {
@@ -81,6 +89,9 @@ impl Record {
 
     /// Reads the incarnation of a stored record. Returns `None` if the header is invalid.
     pub fn incarnation(record: &[u8]) -> Option<u64> {
+        if let Some(trailer) = Trailer::of(record) {
+            return Some(trailer.incarnation);
+        }
         Some(Reader::new(Self::set_bytes(record)?).set_header().ok()?.0)
     }
 
@@ -94,20 +105,38 @@ impl Record {
         set.len() <= EMPTY_SET_BYTES
     }
 
-    pub(super) fn read<'a>(
-        mut reader: Reader<'a>,
-        omit: impl FnMut(EncodedSibling<'a>, &mut Reader<'a>) -> bool,
-    ) -> Result<Self, CodecError> {
+    fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {
+        let Some(trailer) = Trailer::of(reader.rest()) else { return Self::read_whole(reader) };
+        let mut record = Self::read_whole(reader.piece(BASE)?)?;
+        while !reader.rest().is_empty() {
+            let mut fragment = reader.piece(FRAGMENT)?;
+            record.current_actor = read_current_actor(&mut fragment)?;
+            record.set = record.set.patched(fragment.rest())?;
+        }
+        record.set.check_digest(&trailer.digest.0)?;
+        record.checked()
+    }
+
+    fn read_whole(mut reader: Reader<'_>) -> Result<Self, CodecError> {
         reader.version("stored record", RECORD_VERSION)?;
-        let current_actor = match reader.byte("a record's flags")? {
-            0 => None,
-            FLAG_CURRENT_ACTOR => Some(reader.actor()?),
-            _ => return Err(CodecError::NotCanonical("a record has unknown flags")),
-        };
-        let set = SiblingSet::read_omitting(reader, omit)?;
+        let current_actor = read_current_actor(&mut reader)?;
+        Self { set: SiblingSet::read(reader)?, current_actor }.checked()
+    }
+
+    #[inline(always)]
+    fn checked(self) -> Result<Self, CodecError> {
+        let Self { set, current_actor } = &self;
         if current_actor.is_some_and(|actor| !set.context().has_contiguous_dots(actor)) {
             return Err(CodecError::NotCanonical("a record has no dot of its current actor"));
         }
-        Ok(Self { set, current_actor })
+        Ok(self)
+    }
+}
+
+fn read_current_actor(reader: &mut Reader<'_>) -> Result<Option<Actor>, CodecError> {
+    match reader.byte("a record's flags")? {
+        0 => Ok(None),
+        FLAG_CURRENT_ACTOR => reader.actor().map(Some),
+        _ => Err(CodecError::NotCanonical("a record has unknown flags")),
     }
 }

@@ -5,10 +5,11 @@
 //! register = ballot dot count ballot* flags(1) [clock] [length set]     flags: 1 open, 2 clock
 //! ballot   = version round proposer(8, big-endian)
 //! ```
+//! In a large collection, a patch from the enclosing set takes the place of `set`.
 
 use std::cmp::Ordering;
+use std::sync::Arc;
 
-use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::dot::Dot;
@@ -33,8 +34,9 @@ pub struct Ballot {
     pub proposer: u64,
 }
 
+/// `S` is the state of a key, which in turn contains its register.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub struct Register {
+pub struct Register<S> {
     /// The highest accepted ballot.
     pub ballot: Ballot,
     /// The dot of the last atomic write, with count 0 before the first. Later atomic writes
@@ -44,14 +46,14 @@ pub struct Register {
     pub receipts: Vec<Ballot>,
     /// The last script time or fencing number, in Unix microseconds. Since feature level 9.
     pub clock_us: Option<u64>,
-    /// The encoded proposal while it is accepted but not committed. Reads do not return it.
-    pub open: Option<Bytes>,
+    /// The proposal while it is accepted but not committed. Reads do not return it.
+    pub open: Option<Arc<S>>,
 }
 
 /// A merge keeps the greater register: the one with the higher ballot, or else the committed one.
-impl Ord for Register {
+impl<S: Ord> Ord for Register<S> {
     fn cmp(&self, other: &Self) -> Ordering {
-        fn rank(register: &Register) -> impl Ord {
+        fn rank<S: Ord>(register: &Register<S>) -> impl Ord {
             let Register { ballot, last, receipts, clock_us, open } = register;
             (ballot, open.is_none(), last, receipts, clock_us, open)
         }
@@ -59,31 +61,31 @@ impl Ord for Register {
     }
 }
 
-impl PartialOrd for Register {
+impl<S: Ord> PartialOrd for Register<S> {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Register {
-    pub(super) fn size_estimate(&self) -> usize {
-        64 + 16 * self.receipts.len() + self.open.as_ref().map_or(0, Bytes::len)
-    }
-
-    pub(super) fn encode_into(&self, out: &mut Vec<u8>) {
+impl<S> Register<S> {
+    /// The caller encodes the proposal, which is left out if `open` is `None`.
+    pub(super) fn encode_into(&self, out: &mut Vec<u8>, open: Option<Vec<u8>>) {
         put_ballot(out, &self.ballot);
         put_dot(out, &self.last);
         put_number(out, self.receipts.len() as u64);
         self.receipts.iter().for_each(|receipt| put_ballot(out, receipt));
-        out.push(self.open.as_ref().map_or(0, |_| OPEN) | self.clock_us.map_or(0, |_| CLOCK));
+        out.push(open.as_ref().map_or(0, |_| OPEN) | self.clock_us.map_or(0, |_| CLOCK));
         self.clock_us.into_iter().for_each(|clock_us| put_number(out, clock_us));
-        if let Some(set) = &self.open {
+        if let Some(set) = &open {
             put_number(out, set.len() as u64);
             out.extend_from_slice(set);
         }
     }
 
-    pub(super) fn read(reader: &mut Reader<'_>) -> Result<Self, CodecError> {
+    /// Returns the register without its proposal, and a reader for that.
+    pub(super) fn read<'a>(
+        reader: &mut Reader<'a>,
+    ) -> Result<(Self, Option<Reader<'a>>), CodecError> {
         let (ballot, last) = (reader.ballot()?, reader.dot()?);
         let receipts = (0..reader.count("receipts", BALLOT_MIN_BYTES)?).map(|_| reader.ballot());
         let receipts: Vec<Ballot> = receipts.collect::<Result<_, _>>()?;
@@ -91,8 +93,8 @@ impl Register {
             return Err(CodecError::NotCanonical("a register's receipts are invalid"));
         }
         let (clock_us, is_open) = reader.register_flags()?;
-        let open = is_open.then(|| reader.value("a proposal")).transpose()?;
-        Ok(Self { ballot, last, receipts, clock_us, open })
+        let open = is_open.then(|| reader.nested("a proposal")).transpose()?;
+        Ok((Self { ballot, last, receipts, clock_us, open: None }, open))
     }
 
     /// Skips a register without copying its proposal, and returns its ballot.

@@ -11,28 +11,33 @@
 //!   In a merge, the later incarnation replaces the earlier.
 //! - The key's Paxos state, of which a merge keeps the newer ([`super::register`]).
 //! - A timeline for expiry, which merges by maximum (`timeline.rs`).
+//! - A mark for [large collections](crate::collection), which merges by OR.
 //!
 //! Invariant: the context covers the dot of every sibling and every increment. The constructors
 //! ensure this, and the decoder rejects bytes that violate it.
 
 use super::counter::{IncrementRun, Increments, Target};
 use super::dot::{Actor, Dot};
-use super::register::Register;
+use super::register;
 use super::sibling::Sibling;
 use super::siblings::Siblings;
 use super::timeline::Timeline;
 use super::version_vector::Context;
 
+/// The Paxos state of a key.
+pub type Register = register::Register<SiblingSet>;
+
 /// A causal context, and the siblings in it that have not been superseded.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct SiblingSet {
-    context: Context,
-    siblings: Siblings,
-    increments: Increments,
+    pub(super) context: Context,
+    pub(super) siblings: Siblings,
+    pub(super) increments: Increments,
     incarnation: u64,
     register: Option<Box<Register>>,
     /// An empty timeline is always stored as `None`.
     timeline: Option<Box<Timeline>>,
+    is_large: bool,
 }
 
 impl SiblingSet {
@@ -44,6 +49,7 @@ impl SiblingSet {
             incarnation: 0,
             register: None,
             timeline: None,
+            is_large: false,
         }
     }
 
@@ -78,6 +84,17 @@ impl SiblingSet {
         self.incarnation
     }
 
+    /// Whether the key is stored and sent as [changes](crate::collection).
+    pub fn is_large(&self) -> bool {
+        self.is_large
+    }
+
+    /// Sets the mark if `is_large`. It stays until the record is erased. Since feature level 9.
+    #[must_use]
+    pub fn marked_large(self, is_large: bool) -> Self {
+        Self { is_large: self.is_large || is_large, ..self }
+    }
+
     #[must_use]
     pub fn with_register(self, register: Option<Register>) -> Self {
         Self { register: register.map(Box::new), ..self }
@@ -95,6 +112,21 @@ impl SiblingSet {
         self.register().is_some_and(|register| register.open.is_some())
     }
 
+    /// Returns the open proposal: the key's next state, without a register.
+    pub fn proposal(&self) -> Option<&Self> {
+        self.register()?.open.as_deref()
+    }
+
+    /// Turns a committed state into what an acceptor merges: nothing but a register that proposes it.
+    #[must_use]
+    pub fn into_open(mut self) -> Self {
+        let (register, empty) =
+            (self.register.take(), Self::new().in_incarnation(self.incarnation));
+        empty.with_register(
+            register.map(|register| Register { open: Some(self.into()), ..*register }),
+        )
+    }
+
     pub fn timeline(&self) -> &Timeline {
         self.timeline.as_deref().unwrap_or(Timeline::EMPTY)
     }
@@ -103,6 +135,10 @@ impl SiblingSet {
     pub(crate) fn with_timeline(mut self, timeline: Timeline) -> Self {
         self.timeline = Some(timeline).filter(|timeline| !timeline.is_empty()).map(Box::new);
         self
+    }
+
+    pub(super) fn take_timeline(&mut self) -> Timeline {
+        self.timeline.take().map(|timeline| *timeline).unwrap_or_default()
     }
 
     /// Merges a timeline, and drops its entries for superseded TTL writes. Returns whether anything
@@ -193,8 +229,14 @@ impl SiblingSet {
             }
             return newer;
         }
-        let mut changed =
-            self.increments.merge_in(&self.context, &other.increments, &other.context);
+        let mut changed = other.is_large && !std::mem::replace(&mut self.is_large, true);
+        match self.context.is_empty() {
+            true => self.increments.clone_from(&other.increments),
+            false => {
+                changed |=
+                    self.increments.merge_in(&self.context, &other.increments, &other.context)
+            }
+        }
         if other.register > self.register {
             self.register.clone_from(&other.register);
             changed = true;
@@ -207,23 +249,24 @@ impl SiblingSet {
         self.add_timeline(other.timeline()) || changed
     }
 
-    /// Of a large set, this visits only the dots in the other context.
+    /// Of a large set, this visits only the siblings that differ, or the dots in the other context.
     fn remove_superseded(&mut self, other: &SiblingSet) {
-        if self.siblings.is_small() {
-            return self.siblings.retain(|dot| !other.is_superseded(dot));
+        let own = &mut self.siblings;
+        if own.is_small() {
+            return own.retain(|dot| !other.is_superseded(dot));
         }
-        let mut superseded = Vec::new();
-        for (first, last) in other.context.ranges() {
-            let dots = first..=first.actor.dot(last);
-            let mut theirs = other.siblings.range(dots.clone()).map(|(dot, _)| dot).peekable();
-            for (dot, _) in self.siblings.range(dots) {
-                while theirs.next_if(|other| *other < dot).is_some() {}
-                if theirs.peek() != Some(&dot) {
-                    superseded.push(*dot);
-                }
-            }
-        }
-        superseded.iter().for_each(|dot| _ = self.siblings.remove(dot));
+        let superseded = |(dot, _): (&Dot, &Sibling)| other.is_superseded(dot).then_some(*dot);
+        let dots: Vec<Dot> =
+            if own.resembles(&other.siblings) || other.context.range_count() > own.len() {
+                own.beyond(&other.siblings).filter_map(superseded).collect()
+            } else {
+                let covered = other
+                    .context
+                    .ranges()
+                    .flat_map(|(first, last)| own.range(first..=first.actor.dot(last)));
+                covered.filter_map(superseded).collect()
+            };
+        own.remove_all(&dots);
     }
 
     /// Call it before joining the contexts.
@@ -235,7 +278,12 @@ impl SiblingSet {
         let before = self.siblings.len();
         self.remove_superseded(other);
         let mut changed = self.siblings.len() < before;
-        for (dot, sibling) in &other.siblings {
+        let known = if self.siblings.resembles(&other.siblings) {
+            self.siblings.clone()
+        } else {
+            Siblings::new()
+        };
+        for (dot, sibling) in other.siblings.beyond(&known) {
             // Under one dot, a value wins over its expired form whose bytes were freed. Any other
             // difference is corruption, and all replicas keep the greater sibling to converge.
             let loses =

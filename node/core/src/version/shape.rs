@@ -16,6 +16,8 @@ use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::counter::{Counter, IncrementRun, Increments};
+use super::entries::hash_sum;
+use super::list_items::ListItems;
 use super::reader::CodecError;
 
 use super::set::SiblingSet;
@@ -57,12 +59,10 @@ fn length(bytes: usize) -> Bytes {
 }
 
 fn stub(sibling: &Sibling) -> Sibling {
-    let stub = |bytes: &Bytes| {
-        let mut stub = Vec::with_capacity(STUB_BYTES);
-        stub.extend_from_slice(&(bytes.len() as u64).to_be_bytes());
-        stub.extend_from_slice(&xxh3_128(bytes).to_be_bytes());
-        Bytes::from(stub)
+    let encode = |bytes: usize, hash: u128| {
+        Bytes::from([&(bytes as u64).to_be_bytes()[..], &hash.to_be_bytes()].concat())
     };
+    let stub = |bytes: &Bytes| encode(bytes.len(), xxh3_128(bytes));
     let payload = match &sibling.payload {
         Payload::Value { bytes, content_type } => {
             Payload::Value { bytes: stub(bytes), content_type: content_type.clone() }
@@ -76,7 +76,11 @@ fn stub(sibling: &Sibling) -> Sibling {
             Payload::Scored { name: Bytes::new(), score: length(name.len() + score.len()) }
         }
         Payload::List { items, keeps_ttl } => {
-            Payload::List { items: stub(items), keeps_ttl: *keeps_ttl }
+            let stub = match items {
+                ListItems::Packed(packed) => stub(packed),
+                ListItems::Positioned(tree) => encode(items.bytes(), hash_sum(tree)),
+            };
+            Payload::List { items: ListItems::Packed(stub), keeps_ttl: *keeps_ttl }
         }
         other => other.clone(),
     };
@@ -140,7 +144,7 @@ impl Shape {
                 name.is_empty() && value.len() == LENGTH_BYTES
             }
             Payload::Member(name) => name.len() == LENGTH_BYTES,
-            payload => payload.value().is_none_or(|bytes| bytes.len() == STUB_BYTES),
+            payload => !payload.has_value() || payload.value().map(Bytes::len) == Some(STUB_BYTES),
         };
         let nameless =
             |run: IncrementRun<'_>| run.counter.field.as_ref().is_none_or(Bytes::is_empty);

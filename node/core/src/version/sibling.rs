@@ -4,6 +4,7 @@ use bytes::Bytes;
 
 use super::dot::Dot;
 use super::hybrid_clock::Timestamp;
+use super::list_items::{ItemTree, ListItems};
 use super::rank::Rank;
 
 /// The entry that one write stores under a key.
@@ -68,20 +69,40 @@ pub enum Payload {
     /// A whole [list](crate::redis::list). It acts like `KeepTtl` if it `keeps_ttl`, and otherwise
     /// like `Value`. Only in `redis` buckets.
     List {
-        items: Bytes,
+        items: ListItems,
         keeps_ttl: bool,
     },
 }
 
 impl Payload {
-    /// Returns the written value, if any. For a set member, this is its name.
+    /// Returns the written value, if any. For a set member, this is its name. A large list has
+    /// [items](Self::positioned_items) instead.
     pub fn value(&self) -> Option<&Bytes> {
         match self {
             Self::Value { bytes, .. } | Self::KeepTtl(bytes) => Some(bytes),
-            Self::List { items, .. } => Some(items),
+            Self::List { items: ListItems::Packed(items), .. } => Some(items),
             Self::Field { value, .. } | Self::Scored { score: value, .. } => Some(value),
             Self::Member(name) => Some(name),
-            Self::Tombstone | Self::Ttl | Self::KeepTtlTombstone => None,
+            Self::Tombstone | Self::Ttl | Self::KeepTtlTombstone | Self::List { .. } => None,
+        }
+    }
+
+    pub fn positioned_items(&self) -> Option<&ItemTree> {
+        match self {
+            Self::List { items: ListItems::Positioned(items), .. } => Some(items),
+            _ => None,
+        }
+    }
+
+    pub fn has_value(&self) -> bool {
+        !matches!(self, Self::Tombstone | Self::Ttl | Self::KeepTtlTombstone)
+    }
+
+    #[inline]
+    pub fn value_bytes(&self) -> usize {
+        match self {
+            Self::List { items, .. } => items.bytes(),
+            other => other.value().map_or(0, Bytes::len),
         }
     }
 
@@ -144,7 +165,7 @@ impl Sibling {
     }
 
     pub fn has_value(&self) -> bool {
-        self.payload.value().is_some()
+        self.payload.has_value()
     }
 
     /// A value that does not expire and has no content type.
@@ -160,7 +181,7 @@ impl Sibling {
     /// Whether the sibling has no value or has expired by `now_ms` (Unix milliseconds).
     pub fn is_dead(&self, now_ms: u64) -> bool {
         let expired = self.expires_ms.is_some_and(|at| at <= now_ms);
-        expired || self.payload.value().is_none()
+        expired || !self.has_value()
     }
 
     pub fn is_live(&self, now_ms: u64) -> bool {

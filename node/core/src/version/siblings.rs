@@ -29,7 +29,7 @@ impl Summary<Dot, Sibling> for SiblingSummary {
             has_unnamed: payload.element_name().is_none(),
             has_ordered_type: payload.is_ordered_type(),
             elements: sibling.is_element().into(),
-            value_bytes: payload.value().map_or(0, |value| value.len()),
+            value_bytes: payload.value_bytes(),
             prefix_bytes: match payload {
                 Payload::Field { name, .. } | Payload::Scored { name, .. } => name.len(),
                 _ => payload.content_type().map_or(0, str::len),

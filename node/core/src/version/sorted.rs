@@ -15,6 +15,8 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::ops::{Bound, Index, Range, RangeBounds};
 
+use smallvec::SmallVec;
+
 pub use iter::Iter;
 use node::Node;
 pub use node::Summary;
@@ -66,6 +68,20 @@ impl<K, V, S> SortedMap<K, V, S> {
     pub fn at_rank(&self, rank: usize) -> Option<(&K, &V)> {
         let (leaf, index) = self.0.leaf_at(rank);
         leaf.get(index).map(|(key, value)| (key, value))
+    }
+
+    /// Returns the wrapping sum of the entries' hashes. Subtrees remember theirs, so all callers
+    /// must pass the same function.
+    pub(super) fn hash_sum(&self, mut hash: impl FnMut(&K, &V) -> u128) -> u128 {
+        self.0.hash_sum(&mut hash)
+    }
+
+    /// Whether both are trees of a similar size, as two versions of one large map are.
+    #[inline]
+    pub(super) fn resembles(&self, other: &Self) -> bool {
+        !self.is_small()
+            && !other.is_small()
+            && self.len().abs_diff(other.len()) <= self.len().min(other.len())
     }
 
     /// Counts the keys that meet `is_before`. They must precede all that do not.
@@ -153,6 +169,23 @@ impl<K: Ord, V: PartialEq, S> SortedMap<K, V, S> {
     ) -> impl Iterator<Item = (&'a K, Option<&'a V>, Option<&'a V>)> {
         diff::diff(&self.0, &other.0)
     }
+
+    /// Returns at least the entries that `other` does not have too. Between versions of one large
+    /// map it returns only those, which lets whole records merge at the cost of their differences.
+    #[inline]
+    pub(crate) fn beyond<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (&'a K, &'a V)> {
+        let mut found = (!self.is_small()).then(|| self.tree_beyond(other));
+        let mut leaf = self.0.entries().iter().map(|(key, value)| (key, value));
+        std::iter::from_fn(move || leaf.next().or_else(|| found.as_mut()?.next()))
+    }
+
+    #[inline(never)]
+    fn tree_beyond<'a>(&'a self, other: &'a Self) -> Box<dyn Iterator<Item = (&'a K, &'a V)> + 'a> {
+        match self.resembles(other) {
+            true => Box::new(self.diff(other).filter_map(|(key, own, _)| Some((key, own?)))),
+            false => Box::new(self.iter()),
+        }
+    }
 }
 
 impl<K: Ord + Clone, V: Clone, S: Clone> SortedMap<K, V, S> {
@@ -177,7 +210,15 @@ impl<K: Ord + Clone, V: Clone, S: Clone> SortedMap<K, V, S> {
             return entries.retain(|(key, _)| keep(key));
         }
         let removed: Vec<K> = self.keys().filter(|key| !keep(key)).cloned().collect();
-        removed.iter().for_each(|key| _ = self.remove(key));
+        self.remove_all(&removed);
+    }
+
+    /// The keys must all be present, and distinct.
+    pub(crate) fn remove_all(&mut self, keys: &[K]) {
+        match keys.len() == self.len() {
+            true => *self = Self::new(),
+            false => keys.iter().for_each(|key| _ = self.remove(key)),
+        }
     }
 
     /// Adds the entries of another map. Where both have a key, `merge` combines the values. Returns
@@ -190,16 +231,17 @@ impl<K: Ord + Clone, V: Clone, S: Clone> SortedMap<K, V, S> {
             self.clone_from(other);
             return !other.is_empty();
         }
-        let mut changed = false;
-        for (key, value) in other {
+        let mut changes = SmallVec::<[_; 2]>::new();
+        for (key, value) in other.beyond(self) {
             let existing = self.get(key);
             let mut merged = existing.unwrap_or(value).clone();
             merge(&mut merged, value);
             if existing != Some(&merged) {
-                self.insert(key.clone(), merged);
-                changed = true;
+                changes.push((key.clone(), merged));
             }
         }
+        let changed = !changes.is_empty();
+        changes.into_iter().for_each(|(key, value)| _ = self.insert(key, value));
         changed
     }
 }
@@ -272,7 +314,11 @@ impl<K: Ord, V: Ord, S> PartialOrd for SortedMap<K, V, S> {
 
 impl<K: Ord, V: Ord, S> Ord for SortedMap<K, V, S> {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.iter().cmp(other)
+        if self.resembles(other) && self == other {
+            Ordering::Equal
+        } else {
+            self.iter().cmp(other)
+        }
     }
 }
 

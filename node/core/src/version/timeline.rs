@@ -23,7 +23,7 @@ use super::dot::{Actor, Dot};
 use super::hybrid_clock::Timestamp;
 use super::rank::{Rank, WriteTime};
 use super::reader::{CodecError, Reader, bounded_vec, put_actor, put_number};
-use super::sorted::SortedMap;
+use super::sorted::{SortedMap, Summary};
 
 pub const TIMELINE_VERSION: u8 = 5;
 
@@ -38,7 +38,7 @@ pub struct Timeline {
     /// The last expiry that an atomic operation has seen. The key's atomic writes came after it,
     /// even if their timestamps lag.
     pub(crate) atomic_from_ms: u64,
-    pub(crate) lanes: SortedMap<Actor, LaneTimes>,
+    pub(crate) lanes: SortedMap<Actor, LaneTimes, LastWritten>,
     /// Details of each TTL write by its dot, kept until that write is superseded.
     pub(crate) ttls: SortedMap<Dot, TtlDetails>,
 }
@@ -71,6 +71,20 @@ pub(crate) struct TtlDetails {
     /// The writes that expire with this TTL regardless of their timestamps: those that its writer
     /// had seen, and those that were made under it but got a timestamp past its deadline.
     pub seen: VersionVector,
+}
+
+/// The time of the latest increment on some lanes.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct LastWritten(pub u64);
+
+impl Summary<Actor, LaneTimes> for LastWritten {
+    fn of(_: &Actor, lane: &LaneTimes) -> Self {
+        Self(lane.written_ms)
+    }
+
+    fn join(self, other: Self) -> Self {
+        Self(self.0.max(other.0))
+    }
 }
 
 impl LaneTimes {
@@ -116,7 +130,7 @@ impl Timeline {
     /// Returns the latest expiry or increment time, or 0 if there is none.
     pub fn latest_ms(&self) -> u64 {
         let expired_ms = self.last_expiry.map_or(0, |expiry| expiry.at_ms);
-        self.lanes.values().map(|lane| lane.written_ms).fold(expired_ms, u64::max)
+        expired_ms.max(self.lanes.summary().0)
     }
 
     pub(crate) fn lane(&self, actor: Actor) -> LaneTimes {
@@ -208,10 +222,10 @@ impl Timeline {
     }
 }
 
-fn read_map<K: Ord + Clone, V: Clone>(
+fn read_map<K: Ord + Clone, V: Clone, S: Clone>(
     reader: &mut Reader<'_>,
     entry: impl Fn(&mut Reader<'_>) -> Result<(K, V), CodecError>,
-) -> Result<SortedMap<K, V>, CodecError> {
+) -> Result<SortedMap<K, V, S>, CodecError> {
     let count = reader.count("a timeline", 2)?;
     let mut entries = bounded_vec(count);
     for _ in 0..count {

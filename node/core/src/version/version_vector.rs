@@ -18,9 +18,9 @@ use super::sorted::SortedMap;
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Context {
-    vector: SortedMap<Actor, u64>,
+    pub(super) vector: SortedMap<Actor, u64>,
     /// The first dot of each run, and the count of its last.
-    cloud: SortedMap<Dot, u64>,
+    pub(super) cloud: SortedMap<Dot, u64>,
 }
 
 impl Context {
@@ -43,8 +43,8 @@ impl Context {
             last <= self.contiguous(&first.actor)
                 || self.run_at(first).is_some_and(|(_, end)| last <= end)
         };
-        other.vector.iter().all(|(actor, &count)| self.contiguous(actor) >= count)
-            && other.cloud.iter().all(|(first, &last)| covers_run(first, last))
+        other.vector.beyond(&self.vector).all(|(actor, &count)| self.contiguous(actor) >= count)
+            && other.cloud.beyond(&self.cloud).all(|(first, &last)| covers_run(first, last))
     }
 
     /// Returns the count up to which all dots of `actor` are covered, or 0 if its first dot is not.
@@ -89,11 +89,25 @@ impl Context {
         if self.is_empty() {
             return self.clone_from(other);
         }
-        self.vector.join(&other.vector, |known, count| *known = (*count).max(*known));
-        other.vector.keys().for_each(|actor| self.absorb(*actor));
-        for (&first, &last) in &other.cloud {
-            self.insert_run(first, last);
-        }
+        let new: SmallVec<[_; 4]> = other.ranges_beyond(self).collect();
+        new.into_iter().for_each(|(first, last)| self.insert_run(first, last));
+    }
+
+    /// Returns at least those of [`Self::ranges`] that `other` does not have too.
+    pub(super) fn ranges_beyond<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = (Dot, u64)> {
+        let vector = self.vector.beyond(&other.vector).map(|(actor, last)| (actor.dot(1), *last));
+        vector.chain(self.cloud.beyond(&other.cloud).map(|(first, last)| (*first, *last)))
+    }
+
+    pub fn range_count(&self) -> usize {
+        self.vector.len() + self.cloud.len()
+    }
+
+    /// Returns the highest count of each actor. The result shares the version vector's memory.
+    pub(crate) fn highest_counts(&self) -> SortedMap<Actor, u64> {
+        let mut counts = self.vector.clone();
+        self.runs().for_each(|(first, last)| _ = counts.insert(first.actor, last));
+        counts
     }
 
     /// Returns each actor with the count up to which its dots are covered without a gap.

@@ -13,7 +13,7 @@ use kvasir_storage::Change;
 use tokio::time::{Instant, sleep};
 
 use super::metrics::ReclaimMetrics;
-use crate::replica::{ClusterView, Replica, SharedView};
+use crate::replica::{ClusterView, Replica, SharedView, put};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A generation is stalled once it has lasted this many times its minimum duration.
@@ -88,7 +88,7 @@ fn freed(stored: &[u8], cutoff_ms: u64) -> Change {
         && let Ok(mut record) = Record::decode(stored)
         && record.set.free_expired(cutoff_ms)
     {
-        return Change::Put(record.encode().into());
+        return put(&record);
     }
     Change::Keep
 }

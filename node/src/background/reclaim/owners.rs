@@ -172,7 +172,7 @@ impl Owners {
         for owner in &led.owners {
             let set = match *owner == led.view.me {
                 true => self.replica.read(&key).await.ok(),
-                false => self.read_remote(led, *owner, (&bucket, &name)).await,
+                false => self.read_remote(led, *owner, &key).await,
             }?;
             merged.merge_in(&set);
             found.push((*owner, set));
@@ -197,8 +197,8 @@ impl Owners {
                 self.replica.merge(key, set.clone(), led.view.generation, durability).await.is_ok()
             } else {
                 let [bucket, key] = [key.bucket(), key.key()].map(Bytes::copy_from_slice);
-                let request =
-                    Request::Apply { bucket, key, delta: set.encode().into(), durability };
+                let Ok(delta) = self.replica.encode_whole(set.clone()).await else { return false };
+                let request = Request::Apply { bucket, key, delta, durability };
                 let response = self.call(led, *owner, request).await;
                 response.is_some_and(|(reply, _)| reply.into_write_result().is_ok())
             };
@@ -210,12 +210,13 @@ impl Owners {
         &self,
         led: &LedPartition,
         owner: NodeId,
-        (bucket, key): (&Bytes, &Bytes),
+        key: &TableKey,
     ) -> Option<SiblingSet> {
-        let request = Request::Read { bucket: bucket.clone(), key: key.clone() };
+        let [bucket, name] = [key.bucket(), key.key()].map(Bytes::copy_from_slice);
+        let request = Request::Read { bucket, key: name };
         match self.call(led, owner, request).await? {
             (Reply::Set(bytes), generation) if self.replica.generation().accepts(generation) => {
-                SiblingSet::decode_shared(&bytes).ok()
+                self.replica.receive(key, bytes).await.ok()
             }
             _ => None,
         }

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
-use kvasir_core::version::Ballot;
+use kvasir_core::version::{Ballot, Digest};
 use tokio::time::Instant;
 
 use super::lease::{Acquired, LeaseRequester, grantors};
@@ -45,13 +45,14 @@ pub(crate) async fn acquire(
     let prepare =
         (kind == BatchKind::Atomic).then(|| EarlyPrepare::start(worker, plan, grantor, deadline));
     let ballot = prepare.as_ref().map(|prepare| prepare.ballot);
-    let message = AcquireAndRead { requester: requester.me, ballot };
+    let known = ballot.and_then(|_| worker.known_versions(plan));
+    let message = AcquireAndRead { requester: requester.me, ballot, known };
     let read = match (requester.exchange(grantor, message, Duration::ZERO).await, prepare) {
         (Some(Ok(Reply::Digest(digest))), None) => {
             EarlyRead { digest: Some(KnownDigest { node: grantor, digest }), prepare: None }
         }
-        (Some(Ok(Reply::Set(set))), Some(prepare)) => {
-            EarlyRead { digest: None, prepare: Some(prepare.with_promise(set)) }
+        (Some(reply @ (Ok(Reply::Set(_)) | Err(Refusal::UnknownBase { .. }))), Some(prepare)) => {
+            EarlyRead { digest: None, prepare: Some(prepare.with_promise(reply)) }
         }
         // Only a prepare is preempted, so the lease was granted.
         (Some(Err(Refusal::Preempted { round })), _) => {
@@ -78,13 +79,19 @@ fn applies(worker: &Worker, plan: &Plan, kind: BatchKind, grantor: NodeId) -> bo
 struct AcquireAndRead {
     requester: LeaseHolder,
     ballot: Option<Ballot>,
+    known: Option<Vec<Digest>>,
 }
 
 impl Message for AcquireAndRead {
     type Response = Reply;
 
     fn operation(&self, _: Duration) -> Operation {
-        Operation::AcquireAndRead { requester: self.requester, ballot: self.ballot }
+        match self.ballot.zip(self.known.clone()) {
+            Some((ballot, known)) => {
+                Operation::PrepareChanges { ballot, known, requester: Some(self.requester) }
+            }
+            None => Operation::AcquireAndRead { requester: self.requester, ballot: self.ballot },
+        }
     }
 
     fn complete(
@@ -94,7 +101,9 @@ impl Message for AcquireAndRead {
         reply: Result<Reply, Refusal>,
     ) {
         match reply {
-            Ok(Reply::Digest(_) | Reply::Set(_)) if !sent.responder.is_awaited() => {
+            Ok(Reply::Digest(_) | Reply::Set(_)) | Err(Refusal::UnknownBase { .. })
+                if !sent.responder.is_awaited() =>
+            {
                 worker.release(&sent.plan, node, sent.message.requester);
             }
             reply => sent.responder.respond(node, reply),

@@ -6,14 +6,15 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kvasir_core::atomic::{Draft, ReceiptStatus, RoundParams};
 use kvasir_core::quorum::ConsistencyLevel;
+use kvasir_core::redis::IndexCache;
 use kvasir_core::version::{Ballot, CodecError, SiblingSet};
 use tokio::time::{Instant, sleep};
 
 use super::vote::{self, EarlyPrepare, PhaseFailure, Votes};
 use super::{AbortReason, DraftRunner};
+use crate::coordinator::messages::catch_up::Outgoing;
 use crate::coordinator::quorum::Stop;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{Acks, Durability, KeyOutcome};
@@ -23,8 +24,9 @@ use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::coordinator::worker::queue::{Job, Outcome};
 use crate::coordinator::write;
-use crate::coordinator::write::commands::give_up_at;
+use crate::coordinator::write::commands::{build_index, give_up_at};
 use crate::planted::{Bug, is_planted};
+use crate::replica::{CachedKey, ReplicaSet};
 use crate::time_slice::{in_turn, pause, timed};
 
 /// On a fast network, the longest pause after a preemption doubles between these limits.
@@ -43,10 +45,11 @@ pub(crate) trait RoundWork {
     fn draft(
         &self,
         ballot: Ballot,
-        promised: &[Bytes],
+        promised: &[SiblingSet],
+        index: IndexCache,
         params: RoundParams,
-    ) -> Result<Draft, CodecError> {
-        Draft::new(ballot, promised, params)
+    ) -> Draft {
+        Draft::new(ballot, promised, index, params)
     }
 
     /// `may_be_stored` says that an earlier attempt has made a proposal.
@@ -218,17 +221,25 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
             now_ms: now_us / 1_000,
             window_ms: worker.serial.window_ms,
             allows_timeline: plan.is_timed(),
+            large_bytes: worker.replica.collections.large_bytes(),
         };
         let mut promised = match early {
             Some(early) => early.finish(worker, plan, deadline).await?,
             None => vote::prepare(worker, plan, ballot, deadline).await?,
         };
-        let bytes = promised.sets.iter().map(|set| set.len()).max().unwrap_or(0);
+        let cached = promised.sets.iter().find_map(ReplicaSet::cached).cloned();
+        let cached = cached.or_else(|| worker.replica.store().decoded::<CachedKey>(&plan.key));
+        build_index(worker, cached.as_ref(), &[]).await;
+        let base = cached.as_deref().map(CachedKey::set).filter(|set| set.is_large());
+        let bytes = promised.sets.iter().map(ReplicaSet::bytes).max().unwrap_or(0);
+        let bytes = bytes.saturating_sub(base.map_or(0, SiblingSet::stored_bytes));
         if !self.memory.try_grow(bytes) {
             return Ok(AttemptOutcome::NeedsMemory(bytes));
         }
         let is_large = bytes >= LARGE_RECORD_BYTES;
-        let decode = || self.work.draft(ballot, &promised.sets, params);
+        let index = cached.as_ref().map(|cached| cached.index(params.now_ms)).unwrap_or_default();
+        let decode =
+            || distinct(&promised.sets).map(|sets| self.work.draft(ballot, &sets, index, params));
         let draft = if is_large { in_turn(deadline, decode).await } else { decode() };
         let mut draft = draft.map_err(|error| Stop::Failed(error.into()))?;
         if draft.set().incarnation() > params.incarnation {
@@ -239,7 +250,13 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
             ReceiptStatus::Forgotten => {
                 return Err(Stop::Failed(RequestError::unexpected_reply(true)).into());
             }
-            _ => match timed(pin!(self.run_work(plan, &mut draft, (is_large, now_us)))).await {
+            _ => match timed(pin!(self.run_work(
+                plan,
+                &mut draft,
+                (is_large, base.is_some(), now_us)
+            )))
+            .await
+            {
                 Ok(outcomes) => Err(outcomes),
                 Err(AbortReason::NeedsMemory(bytes)) => {
                     return Ok(AttemptOutcome::NeedsMemory(bytes));
@@ -260,9 +277,7 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
             self.outcomes.push(outcomes);
             self.outcomes.len() - 1
         });
-        let proposal = draft.propose();
-        vote::accept(worker, plan, (proposal.open().encode().into(), &promised), deadline).await?;
-        let acks = self.commit(plan, &proposal.committed()).await.map_err(Stop::Failed)?;
+        let acks = self.propose(plan, (draft, base), &promised).await?;
         Ok(AttemptOutcome::Done(self.outcomes.swap_remove(attempt), acks))
     }
 
@@ -270,18 +285,39 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
         &mut self,
         plan: &Plan,
         draft: &mut Draft,
-        (is_large, now_us): (bool, u64),
+        (is_large, is_cached, now_us): (bool, bool, u64),
     ) -> Result<W::Output, AbortReason> {
         let (worker, memory, clock) = (self.worker, &mut self.memory, draft.script_clock(now_us));
-        let runner = DraftRunner { worker, plan, memory, is_large, clock, result_bytes: 0 };
+        let cached_bytes = if is_cached { draft.key().bytes() } else { 0 };
+        let runner =
+            DraftRunner { worker, plan, memory, is_large, cached_bytes, clock, result_bytes: 0 };
         draft.record_receipt();
         self.work.run(runner, draft, !self.ballots.is_empty()).await
     }
 
-    async fn commit(&self, plan: &Rc<Plan>, set: &SiblingSet) -> Result<Acks, RequestError> {
-        let tally = write::merge(self.worker, plan.clone(), set, &self.options).await?;
-        Ok(write::acks(&tally, self.options.durability))
+    /// Runs the accept and the commit. `base` is this node's version of a large collection.
+    async fn propose(
+        &self,
+        plan: &Rc<Plan>,
+        (draft, base): (Draft, Option<&SiblingSet>),
+        promised: &Votes,
+    ) -> Result<Acks, PhaseFailure> {
+        let QuorumOptions { durability, deadline, .. } = self.options;
+        let set = Rc::new(draft.propose().committed());
+        let commit = Outgoing::from_base(base.unwrap_or(&SiblingSet::new()), &set, durability);
+        let accept = match set.is_large() {
+            true => commit.clone(),
+            false => Outgoing::new(&SiblingSet::clone(&set).into_open(), durability),
+        };
+        vote::accept(self.worker, plan, (accept, promised), deadline).await?;
+        let tally = write::merge(self.worker, plan.clone(), &commit, &self.options).await;
+        Ok(write::acks(&tally.map_err(Stop::Failed)?, durability))
     }
+}
+
+fn distinct(sets: &[ReplicaSet]) -> Result<Vec<SiblingSet>, CodecError> {
+    let firsts = sets.iter().enumerate().filter(|(at, set)| !sets[..*at].contains(set));
+    firsts.map(|(_, set)| Ok(set.decode()?.set)).collect()
 }
 
 /// Whether the round can end after its prepare phase: it changed nothing, and all owners agree.

@@ -21,8 +21,10 @@ use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::{
     BatchKind, Job, Outcome, QueueAction, QueueId, Turn, Waiter,
 };
+use crate::coordinator::write::commands::{build_index, give_up_at};
 use crate::coordinator::write::update;
 use crate::planted::{Bug, is_planted};
+use crate::replica::LocalRecord;
 
 /// How long past its deadline a request waits for its batch, which can report a more precise error.
 const GRACE: Duration = Duration::from_millis(10);
@@ -145,7 +147,7 @@ impl QueueDrainer {
                     continue;
                 }
             };
-            let (is_first, began) = (first_plan.is_some(), Instant::now());
+            let is_first = first_plan.is_some();
             let plan = match first_plan.map_or_else(|| self.plan(), Ok) {
                 Ok(plan) => plan,
                 Err(error) => {
@@ -153,6 +155,8 @@ impl QueueDrainer {
                     continue;
                 }
             };
+            let (loaded, was_cold) = load(worker, &plan, batch.1).await;
+            let (_loaded, is_first, began) = (loaded, is_first && !was_cold, Instant::now());
             // Later batches mean a busy key, where more requests would arrive and void the read.
             let queued = if is_first { queues.waiting(id) } else { 0 };
             let is_atomic = id.1 == BatchKind::Atomic;
@@ -229,4 +233,26 @@ async fn merge(
         .map(|job| job.request.commands().len())
         .map(|count| Ok(KeyOutcome::Update(results.by_ref().take(count).collect())))
         .collect())
+}
+
+/// Loads and indexes a large collection, which could take longer than a lease lasts. Returns whether
+/// it had to. Its grantor may then need as long for an early read, and would count as silent.
+async fn load(worker: &Worker, plan: &Plan, deadline: Instant) -> (Option<LocalRecord>, bool) {
+    let cached = if plan.may_be_large() {
+        worker.replica.lookup_cached(&plan.key)
+    } else {
+        return (None, false);
+    };
+    let was_cached = cached.is_some();
+    // Errors are left to the batch's own read.
+    let found = match cached {
+        None => {
+            Box::pin(timeout_at(give_up_at(deadline), worker.replica.lookup(&plan.key))).await.ok()
+        }
+        found => found,
+    };
+    let record = found.and_then(Result::ok).filter(|record| record.cached().is_some());
+    build_index(worker, record.as_ref().and_then(LocalRecord::cached), &[]).await;
+    let was_cold = record.is_some() && !was_cached;
+    (record, was_cold)
 }

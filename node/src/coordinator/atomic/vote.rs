@@ -4,12 +4,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{ConsistencyLevel, QuorumTally};
-use kvasir_core::version::Ballot;
+use kvasir_core::version::{Ballot, Digest};
 use tokio::time::Instant;
 
+use crate::coordinator::messages::catch_up::{Outgoing, record_request};
 use crate::coordinator::messages::inbox::{Inbox, Responder, Response};
 use crate::coordinator::messages::outbox::{Envelope, Message};
 use crate::coordinator::quorum::{Event, Quorum, Stop};
@@ -18,15 +18,15 @@ use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::placement::Nodes;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::peer::{Operation, Refusal, Reply};
+use crate::replica::{LocalError, ReplicaSet};
 
 /// A vote that goes to a majority first goes to all owners after this delay.
 const HEDGE_DELAY: Duration = Duration::from_millis(20);
 
 #[derive(Clone)]
 enum Vote {
-    Prepare(Ballot),
-    /// Carries the encoded proposal.
-    Accept(Bytes),
+    Prepare(Ballot, Option<Vec<Digest>>),
+    Accept(Outgoing),
 }
 
 /// Why a phase got no majority.
@@ -44,10 +44,10 @@ impl<E: Into<Stop>> From<E> for PhaseFailure {
 
 /// The owners that have voted in a phase.
 pub(crate) struct Votes {
-    /// After a prepare, the encoded sibling set of each owner that promised.
-    pub sets: Vec<Bytes>,
+    /// After a prepare, the sibling set of each owner that promised.
+    pub sets: Vec<ReplicaSet>,
     tally: QuorumTally,
-    inbox: Inbox<Bytes>,
+    inbox: Inbox<ReplicaSet>,
 }
 
 /// Collects promises for the ballot from a majority. The prepare goes to all owners, because a
@@ -58,7 +58,8 @@ pub(crate) async fn prepare(
     ballot: Ballot,
     deadline: Instant,
 ) -> Result<Votes, PhaseFailure> {
-    let (tally, vote) = (plan.read_tally(ConsistencyLevel::Quorum)?, Vote::Prepare(ballot));
+    let (tally, vote) =
+        (plan.read_tally(ConsistencyLevel::Quorum)?, Vote::prepare(worker, plan, ballot));
     let quorum = Quorum::broadcast(&worker.views, plan, tally, &options(deadline), Instant::now());
     let inbox = Inbox::new(deadline);
     plan.readers().for_each(|owner| vote.send(worker, plan, owner.node, &inbox));
@@ -71,11 +72,11 @@ pub(crate) struct EarlyPrepare {
     /// The time before any owner was read.
     pub now_us: u64,
     grantor: NodeId,
-    /// The grantor's record, once it has promised.
-    promise: Option<Bytes>,
+    /// The grantor's reply, once it has promised.
+    promise: Option<Result<Reply, Refusal>>,
     /// The promise of the owner that is neither the grantor nor this node. It may be from before
     /// the grant, so it counts only for a round that changes nothing, which needs no lease.
-    third: Inbox<Bytes>,
+    third: Inbox<ReplicaSet>,
 }
 
 impl EarlyPrepare {
@@ -83,13 +84,13 @@ impl EarlyPrepare {
         let ballot = worker.serial.acceptor.next_ballot(plan.route.version);
         let (now_us, third) = (plan.now_us(&worker.replica), Inbox::new(deadline));
         for owner in plan.readers().filter(|owner| ![grantor, plan.view.me].contains(&owner.node)) {
-            Vote::Prepare(ballot).send(worker, plan, owner.node, &third);
+            Vote::prepare(worker, plan, ballot).send(worker, plan, owner.node, &third);
         }
         Self { ballot, now_us, grantor, promise: None, third }
     }
 
-    pub fn with_promise(self, set: Bytes) -> Self {
-        Self { promise: Some(set), ..self }
+    pub fn with_promise(self, reply: Result<Reply, Refusal>) -> Self {
+        Self { promise: Some(reply), ..self }
     }
 
     /// Adds this node's promise. Asks the third owner again only if that fails or is slow.
@@ -104,11 +105,14 @@ impl EarlyPrepare {
         let (tally, inbox) = (plan.read_tally(ConsistencyLevel::Quorum)?, Inbox::new(deadline));
         let candidates = (owners, Instant::now() + HEDGE_DELAY);
         let mut quorum = Quorum::select(&worker.views, plan, tally, &options(deadline), candidates);
-        if let Some(set) = self.promise {
+        if let Some(reply) = self.promise {
             quorum.skip(1);
-            inbox.responder().respond(self.grantor, Ok(set));
+            let request = (plan.clone(), self.grantor, Some(self.ballot));
+            worker.receive_record(request, reply, inbox.responder(), |_, set| set);
         }
-        let votes = collect(worker, plan, (&Vote::Prepare(self.ballot), quorum), inbox).await?;
+        let votes =
+            collect(worker, plan, (&Vote::prepare(worker, plan, self.ballot), quorum), inbox)
+                .await?;
         Ok(Votes { inbox: self.third, ..votes })
     }
 }
@@ -118,7 +122,7 @@ impl EarlyPrepare {
 pub(crate) async fn accept(
     worker: &Worker,
     plan: &Rc<Plan>,
-    (proposal, promised): (Bytes, &Votes),
+    (proposal, promised): (Outgoing, &Votes),
     deadline: Instant,
 ) -> Result<(), PhaseFailure> {
     let mut owners = Nodes::from_iter(plan.owners.iter().map(|owner| owner.node));
@@ -137,7 +141,6 @@ fn options(deadline: Instant) -> QuorumOptions {
         sloppy: false,
         durability: Durability::Group,
         deadline,
-        keeps_record: false,
     }
 }
 
@@ -145,7 +148,7 @@ async fn collect(
     worker: &Worker,
     plan: &Rc<Plan>,
     (vote, mut quorum): (&Vote, Quorum<'_>),
-    inbox: Inbox<Bytes>,
+    inbox: Inbox<ReplicaSet>,
 ) -> Result<Votes, PhaseFailure> {
     let mut sets = Vec::new();
     while !quorum.is_reached() {
@@ -191,14 +194,18 @@ impl Votes {
 }
 
 impl Vote {
-    fn send(&self, worker: &Worker, plan: &Rc<Plan>, node: NodeId, inbox: &Inbox<Bytes>) {
+    fn prepare(worker: &Worker, plan: &Plan, ballot: Ballot) -> Self {
+        Self::Prepare(ballot, worker.known_versions(plan))
+    }
+
+    fn send(&self, worker: &Worker, plan: &Rc<Plan>, node: NodeId, inbox: &Inbox<ReplicaSet>) {
         match node == plan.view.me {
             true => self.clone().cast_locally(worker, plan, inbox.responder()),
             false => worker.send(plan, node, self.clone(), inbox.responder()),
         }
     }
 
-    fn cast_locally(self, worker: &Worker, plan: &Rc<Plan>, responder: Responder<Bytes>) {
+    fn cast_locally(self, worker: &Worker, plan: &Rc<Plan>, responder: Responder<ReplicaSet>) {
         let (me, serial, plan) = (plan.view.me, worker.serial.clone(), plan.clone());
         let guard = worker.views.peek(|view| view.check_can_vote());
         let guard = match guard.and_then(|()| Ok(worker.enter_partition(&plan)?)) {
@@ -206,14 +213,19 @@ impl Vote {
             Err(reason) => return responder.respond(me, Err(reason)),
         };
         match self {
-            Self::Prepare(ballot) => responder.start(me, async move {
+            Self::Prepare(ballot, _) => responder.start(me, async move {
                 let _guard = guard;
-                serial.acceptor.prepare(&plan.key, ballot).await
+                let record = serial.acceptor.prepare(&plan.key, ballot).await?;
+                Ok(record.into_set().map_err(LocalError::from)?)
             }),
             Self::Accept(proposal) => {
                 let logged = async move {
                     let _guard = guard;
-                    Ok(serial.acceptor.accept(&plan.key, &proposal, plan.generation).await?.durable)
+                    Ok(serial
+                        .acceptor
+                        .accept(&plan.key, proposal.decode()?, plan.generation)
+                        .await?
+                        .durable)
                 };
                 worker.log_and_ack(me, Durability::Group, logged, responder);
             }
@@ -222,12 +234,12 @@ impl Vote {
 }
 
 impl Message for Vote {
-    type Response = Bytes;
+    type Response = ReplicaSet;
 
     fn operation(&self, _: Duration) -> Operation {
         match self {
-            Self::Prepare(ballot) => Operation::Prepare(*ballot),
-            Self::Accept(proposal) => Operation::Accept(proposal.clone()),
+            Self::Prepare(ballot, known) => record_request(Some(*ballot), known.clone()),
+            Self::Accept(proposal) => Operation::Accept(proposal.wire.set.clone()),
         }
     }
 
@@ -240,18 +252,30 @@ impl Message for Vote {
         if let Err(Refusal::Preempted { round }) = reply {
             worker.serial.acceptor.observe(round);
         }
-        let set = reply.and_then(|reply| match (reply, sent.message) {
-            (Reply::Set(set), Self::Prepare(_)) => Ok(set),
-            (Reply::Applied, Self::Accept(_)) => Ok(Bytes::new()),
-            (other, _) => Err(other.unexpected()),
-        });
-        sent.responder.respond(node, set);
+        match (&sent.message, reply) {
+            (Self::Prepare(ballot, _), reply) => worker.receive_record(
+                (sent.plan, node, Some(*ballot)),
+                reply,
+                sent.responder,
+                |_, set| set,
+            ),
+            // No other record can stand in for a proposal.
+            (Self::Accept(proposal), Err(Refusal::UnknownBase { known }))
+                if proposal.record.strong_count() > 0 =>
+            {
+                worker.resend((proposal.record.upgrade(), known), node, sent)
+            }
+            (_, Ok(Reply::Applied)) => sent.responder.respond(node, Ok(ReplicaSet::default())),
+            (_, other) => {
+                sent.responder.respond(node, other.and_then(|reply| Err(reply.unexpected())))
+            }
+        }
     }
 
     fn bytes(&self) -> usize {
         match self {
-            Self::Prepare(_) => 0,
-            Self::Accept(proposal) => proposal.len(),
+            Self::Prepare(..) => 0,
+            Self::Accept(proposal) => proposal.wire.set.len(),
         }
     }
 

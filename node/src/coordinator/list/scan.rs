@@ -237,8 +237,9 @@ impl Worker {
         };
         let now = Instant::now();
         let until = now + deadline.saturating_duration_since(now) / 2;
-        let chunk = scan::scan_page(store, &range, until, |set| {
-            let bytes = if request.values { set.encode() } else { set.shape().encode() };
+        let with_values = request.values;
+        let chunk = scan::scan_page(store, &range, until, move |set| {
+            let bytes = if with_values { set.encode() } else { set.shape().encode() };
             let size = bytes.len();
             (Bytes::from(bytes), size)
         });

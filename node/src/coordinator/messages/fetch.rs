@@ -4,30 +4,35 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kvasir_core::id::NodeId;
-use kvasir_storage::ReadError;
+use kvasir_core::version::{Digest, SiblingSet};
 
+use super::catch_up::record_request;
 use super::inbox::{Responder, Response};
 use super::outbox::{Envelope, Message};
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::plan::Plan;
 use crate::peer::{DigestOffer, Operation, Refusal, Reply};
+use crate::replica::{KeyState, LocalError, LocalRecord, ReplicaSet};
 
 /// One replica's state of a key.
 pub(crate) struct ReplicaVersion {
     /// `None` if the replica does not have the key.
     pub digest: Option<[u8; 16]>,
-    /// The encoded sibling set; none if only the digest was requested.
-    pub set: Option<Bytes>,
+    /// None if only the digest was requested.
+    pub set: Option<ReplicaSet>,
     /// The key's Merkle tree leaf. Set only for the local replica, and only if the leaf did not
     /// change during the lookup.
     leaf: Option<u64>,
 }
 
 impl ReplicaVersion {
-    fn from_encoded(plan: &Plan, set: Bytes) -> Self {
-        Self { digest: plan.formed.digest(&set), set: Some(set), leaf: None }
+    fn new(plan: &Plan, set: ReplicaSet) -> Self {
+        let digest = match &set {
+            ReplicaSet::Encoded(bytes) => plan.formed.digest(bytes),
+            ReplicaSet::Decoded(state) => digest(plan, &state.set),
+        };
+        Self { digest, set: Some(set), leaf: None }
     }
 
     pub fn from_digest(digest: Option<[u8; 16]>) -> Self {
@@ -40,8 +45,19 @@ impl ReplicaVersion {
     }
 }
 
+/// Returns the digest that a replica with this sibling set reports.
+pub(crate) fn digest(plan: &Plan, set: &SiblingSet) -> Option<[u8; 16]> {
+    if set.is_large() {
+        plan.formed.digest(&set.digest().0)
+    } else {
+        plan.formed.digest(&set.encode())
+    }
+}
+
 pub(crate) enum Fetch {
-    Record,
+    Record(Option<Vec<Digest>>),
+    /// A large collection is refused with `UnknownBase`.
+    RecordIfSmall,
     Digest(Option<DigestOffer>),
     Fallback,
 }
@@ -51,19 +67,29 @@ impl Message for Fetch {
 
     fn operation(&self, _: Duration) -> Operation {
         match self {
-            Self::Record => Operation::Read,
+            Self::Record(known) => record_request(None, known.clone()),
+            Self::RecordIfSmall => Operation::ReadChanges(Vec::new()),
             Self::Digest(offer) => Operation::ReadDigest(*offer),
             Self::Fallback => Operation::ReadFallback,
         }
     }
 
-    fn complete(sent: Envelope<Self>, _: &Worker, node: NodeId, reply: Result<Reply, Refusal>) {
-        let version = reply.and_then(|reply| match (reply, sent.message) {
-            (Reply::Set(set), _) => Ok(ReplicaVersion::from_encoded(&sent.plan, set)),
-            (Reply::Digest(digest), Self::Digest(_)) => Ok(ReplicaVersion::from_digest(digest)),
-            (other, _) => Err(other.unexpected()),
-        });
-        sent.responder.respond(node, version);
+    fn complete(
+        sent: Envelope<Self>,
+        worker: &Worker,
+        node: NodeId,
+        reply: Result<Reply, Refusal>,
+    ) {
+        let Envelope { plan, message, responder } = sent;
+        match (reply, message) {
+            (Ok(Reply::Digest(digest)), Self::Digest(_)) => {
+                responder.respond(node, Ok(ReplicaVersion::from_digest(digest)))
+            }
+            (Err(refusal), Self::RecordIfSmall) => responder.respond(node, Err(refusal)),
+            (reply, _) => {
+                worker.receive_record((plan, node, None), reply, responder, ReplicaVersion::new)
+            }
+        }
     }
 
     fn on_send(worker: &Worker, node: NodeId, _: Duration) -> Option<Duration> {
@@ -102,13 +128,13 @@ impl Worker {
         responder: impl FnOnce() -> Responder<ReplicaVersion>,
     ) -> Option<Result<ReplicaVersion, Refusal>> {
         let leaf = self.replica.tree_leaf(&plan.key);
-        let ticket = match self.replica.store().get(&plan.key).try_take() {
-            Ok(found) => return Some(self.local_version(plan, leaf, found)),
-            Err(ticket) => ticket,
-        };
+        if let Some(found) = self.replica.lookup_cached(&plan.key) {
+            return Some(self.local_version(plan, leaf, found));
+        }
         let (worker, plan) = (self.clone(), plan.clone());
-        responder()
-            .spawn(plan.view.me, async move { worker.local_version(&plan, leaf, ticket.await) });
+        responder().spawn(plan.view.me, async move {
+            worker.local_version(&plan, leaf, worker.replica.lookup(&plan.key).await)
+        });
         None
     }
 
@@ -117,14 +143,13 @@ impl Worker {
         &self,
         plan: &Plan,
         leaf: Option<u64>,
-        found: Result<Option<Bytes>, ReadError>,
+        found: Result<LocalRecord, LocalError>,
     ) -> Result<ReplicaVersion, Refusal> {
         self.check_entry(plan)?;
-        let version =
-            ReplicaVersion::from_encoded(plan, self.replica.encoded_set(&plan.key, found)?);
-        let leaf =
-            leaf.filter(|_| version.digest.is_some() && self.replica.tree_leaf(&plan.key) == leaf);
-        Ok(ReplicaVersion { leaf, ..version })
+        let record = found?;
+        let digest = plan.formed.digest(record.compared_bytes().map_err(LocalError::from)?);
+        let leaf = leaf.filter(|_| digest.is_some() && self.replica.tree_leaf(&plan.key) == leaf);
+        Ok(ReplicaVersion { digest, set: Some(record.into_set().map_err(LocalError::from)?), leaf })
     }
 
     /// Reads a fallback replica, which may be on this node.
@@ -139,10 +164,8 @@ impl Worker {
         }
         let (hint_store, plan) = (self.hint_store.clone(), plan.clone());
         responder.spawn(node, async move {
-            Ok(ReplicaVersion::from_encoded(
-                &plan,
-                hint_store.read(&plan.key).await?.encode().into(),
-            ))
+            let set = KeyState::from(hint_store.read(&plan.key).await?);
+            Ok(ReplicaVersion::new(&plan, set.into()))
         });
     }
 }

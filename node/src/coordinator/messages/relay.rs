@@ -18,6 +18,7 @@ use kvasir_core::quorum::{ConsistencyLevel, QuorumTally};
 use kvasir_storage::{Applied, TableKey};
 use tokio::time::Instant;
 
+use super::catch_up::Outgoing;
 use super::inbox::{Inbox, Responder, Response};
 use super::outbox::{Envelope, Message};
 use super::replicate::{StoreAck, WritePurpose};
@@ -35,7 +36,7 @@ const WAIT_MAX: Duration = Duration::from_millis(200);
 const GRACE: Duration = Duration::from_millis(20);
 
 struct RelayMessage {
-    delta: Delta,
+    delta: Outgoing,
     others: Vec<NodeId>,
     /// The consistency level needs no more than a majority of that data center.
     majority_suffices: bool,
@@ -48,7 +49,7 @@ impl Message for RelayMessage {
 
     fn operation(&self, _: Duration) -> Operation {
         Operation::Relay {
-            delta: self.delta.clone(),
+            delta: self.delta.wire.clone(),
             others: self.others.clone(),
             ack_at_majority: self.majority_suffices,
         }
@@ -60,6 +61,9 @@ impl Message for RelayMessage {
         relay: NodeId,
         reply: Result<Reply, Refusal>,
     ) {
+        if let Err(Refusal::UnknownBase { known }) = reply {
+            return worker.resend((sent.message.delta.record.upgrade(), known), relay, sent);
+        }
         let Envelope { plan, message, responder } = &mut sent;
         let reports = match reply {
             Ok(Reply::Relayed(reports)) => reports,
@@ -98,12 +102,12 @@ impl Message for RelayMessage {
     }
 
     fn bytes(&self) -> usize {
-        self.delta.set.len()
+        self.delta.wire.set.len()
     }
 
     fn can_batch_with(&self, other: &Self) -> bool {
-        (self.delta.durability, self.majority_suffices)
-            == (other.delta.durability, other.majority_suffices)
+        (self.delta.wire.durability, self.majority_suffices)
+            == (other.delta.wire.durability, other.majority_suffices)
     }
 
     fn on_send(_: &Worker, _: NodeId, left: Duration) -> Option<Duration> {
@@ -154,7 +158,7 @@ impl Worker {
         &self,
         plan: &Rc<Plan>,
         owners: &[NodeId],
-        delta: &Delta,
+        delta: &Outgoing,
         majority_suffices: bool,
         responder: Responder<StoreAck>,
     ) {
@@ -211,7 +215,13 @@ impl Worker {
         let (me, inbox, mut outranked) = (plan.view.me, Inbox::new(deadline), applied.out);
         self.ack_when_durable(me, delta.durability, applied.durable, inbox.responder());
         for node in others {
-            self.replicate(plan, *node, delta, WritePurpose::Write, inbox.responder());
+            self.replicate(
+                plan,
+                *node,
+                &delta.clone().into(),
+                WritePurpose::Write,
+                inbox.responder(),
+            );
         }
         let (mut reports, mut until) =
             (Vec::with_capacity(others.len() + 1), Instant::now() + WAIT_MAX);

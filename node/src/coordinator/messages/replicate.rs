@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use kvasir_core::id::NodeId;
-use kvasir_core::version::{Outranked, SiblingSet};
+use kvasir_core::version::Outranked;
 use kvasir_storage::{Ticket, WriteError};
 use tokio::time::{Instant, timeout_at};
 
+use super::catch_up::Outgoing;
 use super::inbox::Responder;
 use super::outbox::{Envelope, Message};
 use crate::batcher::{Batch, run_now};
@@ -17,7 +18,7 @@ use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::latency::SLOW;
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::Plan;
-use crate::peer::{Delta, Operation, Refusal, Reply};
+use crate::peer::{Operation, Refusal, Reply};
 use crate::planted::is_anti_entropy_only;
 
 /// A replica's acknowledgement: the siblings that outrank the write there, if any.
@@ -34,7 +35,7 @@ pub(crate) enum WritePurpose {
 }
 
 struct ReplicateMessage {
-    delta: Delta,
+    delta: Outgoing,
     purpose: WritePurpose,
 }
 
@@ -43,8 +44,10 @@ impl Message for ReplicateMessage {
 
     fn operation(&self, _: Duration) -> Operation {
         match self.purpose {
-            WritePurpose::Fallback => Operation::WriteFallback(self.delta.clone()),
-            WritePurpose::Write | WritePurpose::ReadRepair => Operation::Write(self.delta.clone()),
+            WritePurpose::Fallback => Operation::WriteFallback(self.delta.wire.clone()),
+            WritePurpose::Write | WritePurpose::ReadRepair => {
+                Operation::Write(self.delta.wire.clone())
+            }
         }
     }
 
@@ -54,6 +57,9 @@ impl Message for ReplicateMessage {
         node: NodeId,
         reply: Result<Reply, Refusal>,
     ) {
+        if let Err(Refusal::UnknownBase { known }) = reply {
+            return worker.resend((sent.message.delta.record.upgrade(), known), node, sent);
+        }
         let stored = reply.and_then(Reply::into_write_result);
         if let (Err(reason), WritePurpose::Write) = (&stored, sent.message.purpose) {
             worker.store_hint(&sent.plan, node, reason);
@@ -62,11 +68,11 @@ impl Message for ReplicateMessage {
     }
 
     fn bytes(&self) -> usize {
-        self.delta.set.len()
+        self.delta.wire.set.len()
     }
 
     fn can_batch_with(&self, other: &Self) -> bool {
-        self.delta.durability == other.delta.durability
+        self.delta.wire.durability == other.delta.wire.durability
     }
 }
 
@@ -76,13 +82,17 @@ impl Worker {
         &self,
         plan: &Rc<Plan>,
         node: NodeId,
-        delta: &Delta,
+        delta: &Outgoing,
         purpose: WritePurpose,
         responder: Responder<StoreAck>,
     ) {
-        let delta = delta.clone();
+        let delta = match delta.record.upgrade().filter(|_| purpose == WritePurpose::Fallback) {
+            // A fallback replica has no history.
+            Some(record) => Outgoing::new(&record, delta.wire.durability),
+            None => delta.clone(),
+        };
         if node == plan.view.me {
-            let durability = delta.durability;
+            let durability = delta.wire.durability;
             let logged = self.clone().merge_local(plan.clone(), delta);
             return self.log_and_ack(node, durability, logged, responder);
         }
@@ -95,11 +105,14 @@ impl Worker {
         self.send(plan, node, ReplicateMessage { delta, purpose }, responder);
     }
 
-    async fn merge_local(self, plan: Rc<Plan>, delta: Delta) -> Result<SyncTicket, Refusal> {
-        let set = SiblingSet::decode_shared(&delta.set)
-            .map_err(|error| Refusal::Malformed(error.to_string()))?;
+    async fn merge_local(self, plan: Rc<Plan>, delta: Outgoing) -> Result<SyncTicket, Refusal> {
+        let set = delta.decode()?;
         let _guard = self.enter_partition(&plan)?;
-        Ok(self.replica.merge(&plan.key, set, plan.generation, delta.durability).await?.durable)
+        Ok(self
+            .replica
+            .merge(&plan.key, set, plan.generation, delta.wire.durability)
+            .await?
+            .durable)
     }
 
     /// Stores a hint for an owner that missed a write. Only an owner can, because a hint holds no

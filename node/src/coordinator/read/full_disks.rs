@@ -56,7 +56,12 @@ pub(crate) async fn read_without_repair(
                         inbox.responder().respond(node, version);
                     }
                 }
-                false => worker.send(plan, node, Fetch::Record, inbox.responder()),
+                false => worker.send(
+                    plan,
+                    node,
+                    Fetch::Record(worker.known_versions(plan)),
+                    inbox.responder(),
+                ),
             }
         }
         let until = give_up_at.min(Instant::now() + SLOW * (1 << attempt));
@@ -66,9 +71,9 @@ pub(crate) async fn read_without_repair(
             if let Response::Done(result) = response
                 && pending.remove(&node)
                 && let Ok(ReplicaVersion { set: Some(set), .. }) = result
-                && let Ok(set) = SiblingSet::decode_shared(&set)
+                && let Ok(state) = set.decode()
             {
-                sets.push((node, set));
+                sets.push((node, state.set));
             }
         }
         chosen = choose_stable_result(&sets, is_read_quorum, is_write_quorum);

@@ -8,11 +8,8 @@
 use std::hint::black_box;
 use std::rc::Rc;
 
-use bytes::Bytes;
 use kvasir_core::id::NodeId;
-use kvasir_core::quorum::{QuorumTally, ReadReplies};
-use kvasir_core::redis::LazySet;
-use kvasir_core::version::SiblingSet;
+use kvasir_core::quorum::ReadReplies;
 use tokio::time::Instant;
 
 use super::repair as read_repair;
@@ -26,6 +23,7 @@ use crate::coordinator::worker::latency::SLOW;
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::peer::{DigestOffer, Refusal};
+use crate::replica::{KeyState, ReplicaSet};
 
 const CACHE_LINE: usize = 64;
 /// How many cache lines of a record to prefetch. The hardware prefetcher handles longer records.
@@ -33,7 +31,7 @@ const PREFETCH_LINES: usize = 6;
 
 pub(crate) struct ReadResult {
     /// Merged over the replicas that responded.
-    pub set: LazySet,
+    pub state: KeyState,
     /// How many replicas held exactly the merged sibling set.
     pub agreed: u32,
     pub responders: Responders,
@@ -42,8 +40,9 @@ pub(crate) struct ReadResult {
 /// Why an attempt has no result to return.
 pub(crate) enum Unfinished {
     Stopped(Stop),
-    /// The merged sibling set, each replica's digest, and the tally of the read.
-    NeedsRepair(Box<(SiblingSet, ReadReplies<[u8; 16]>, QuorumTally)>),
+    NeedsRepair(Box<read_repair::DivergentRead>),
+    /// The key is a large collection, which [`Prior::skips_large`].
+    Large,
     /// This replica's record does not decode.
     Corrupt(NodeId),
 }
@@ -62,6 +61,8 @@ pub(crate) struct Prior<'a> {
     pub known: Option<KnownDigest>,
     /// These replicas are skipped.
     pub corrupt: &'a [NodeId],
+    /// Whether a node that is no owner leaves a large collection unread, instead of fetching it.
+    pub skips_large: bool,
 }
 
 /// Calls `done` with each plan's index as soon as its key is done.
@@ -75,9 +76,9 @@ pub(crate) async fn attempt(
     let mut batch = None;
     for (index, plan) in plans.iter().enumerate() {
         if plan.reads_locally(options.level)
-            && let Some(set) = cached(worker, plan)
+            && let Some(state) = cached(worker, plan)
         {
-            done(index, Ok(ReadResult { set, agreed: 1, responders: Responders::OWNER }));
+            done(index, Ok(ReadResult { state, agreed: 1, responders: Responders::OWNER }));
             continue;
         }
         let batch =
@@ -90,13 +91,10 @@ pub(crate) async fn attempt(
 }
 
 /// The local record, if it can be read without waiting for the disk.
-pub(crate) fn cached(worker: &Worker, plan: &Plan) -> Option<LazySet> {
-    let found = worker.replica.store().get_cached(&plan.key)?;
+pub(crate) fn cached(worker: &Worker, plan: &Plan) -> Option<KeyState> {
+    let record = worker.replica.lookup_cached(&plan.key)?.ok()?;
     worker.check_entry(plan).ok()?;
-    match found {
-        Ok(None) => Some(LazySet::Decoded(SiblingSet::new())),
-        found => LazySet::from_bytes(&worker.replica.encoded_set(&plan.key, found).ok()?).ok(),
-    }
+    record.into_state().ok()
 }
 
 struct BatchContext<'a> {
@@ -120,7 +118,7 @@ struct KeyRead<'a> {
     plan: &'a Rc<Plan>,
     quorum: Quorum<'a>,
     /// Decoded only at the end, which keeps a waiting read small.
-    records: InlineVec<(NodeId, Bytes)>,
+    records: InlineVec<(NodeId, ReplicaSet)>,
     replies: ReadReplies<[u8; 16]>,
     /// The replica whose record has been requested. Only one record is requested at a time.
     source: Option<NodeId>,
@@ -183,7 +181,12 @@ impl<'a> ReadBatch<'a> {
         let keys = responses.iter().filter_map(|(index, ..)| self.keys[*index].as_ref());
         black_box(keys.fold(0, |sum, key| sum ^ key.prefetch()));
         for (index, node, response) in responses {
-            self.advance(index, done, |key, shared| key.receive(node, response, shared));
+            match response {
+                Response::Done(Err(Refusal::UnknownBase { .. })) if self.keys[index].is_some() => {
+                    self.end(index, done, Err(Unfinished::Large))
+                }
+                _ => self.advance(index, done, |key, shared| key.receive(node, response, shared)),
+            }
         }
     }
 
@@ -213,6 +216,16 @@ impl<'a> ReadBatch<'a> {
             }
             Err(stop) => Err(Unfinished::Stopped(stop)),
         };
+        self.end(index, done, outcome);
+    }
+
+    #[inline(always)]
+    fn end(
+        &mut self,
+        index: usize,
+        done: &mut impl OnDone,
+        outcome: Result<ReadResult, Unfinished>,
+    ) {
         self.keys[index] = None;
         self.pending -= 1;
         self.shared.inbox.close(index);
@@ -221,6 +234,13 @@ impl<'a> ReadBatch<'a> {
 }
 
 impl<'a> BatchContext<'a> {
+    fn fetch(&self, plan: &Plan) -> Fetch {
+        match self.prior.skips_large && !plan.owns() && plan.may_be_large() {
+            true => Fetch::RecordIfSmall,
+            false => Fetch::Record(self.worker.known_versions(plan)),
+        }
+    }
+
     fn quorum(&self, plan: &'a Plan, options: &QuorumOptions) -> Result<Quorum<'a>, Stop> {
         if plan.view.left {
             // Replicas accept no repairs from a former member.
@@ -303,7 +323,7 @@ impl KeyRead<'_> {
             }
             Event::Request(node) if self.source.is_none() && self.records.is_empty() => {
                 self.source = Some(node);
-                worker.send(plan, node, Fetch::Record, responder());
+                worker.send(plan, node, shared.fetch(plan), responder());
             }
             Event::Request(node) => worker.send(plan, node, Fetch::Digest(self.offer), responder()),
             Event::RequestFallback(node) => worker.fetch_fallback(plan, node, responder()),
@@ -316,7 +336,7 @@ impl KeyRead<'_> {
             && let Some(node) = self.replies.next_to_fetch()
         {
             self.source = Some(node);
-            worker.send(plan, node, Fetch::Record, responder());
+            worker.send(plan, node, shared.fetch(plan), responder());
         }
         Ok(())
     }
@@ -339,7 +359,7 @@ impl KeyRead<'_> {
 
     /// Reads the first record, so that it is in the CPU cache when it is decoded.
     fn prefetch(&self) -> u8 {
-        let record = self.records.first().map_or(&[][..], |(_, record)| record);
+        let Some((_, ReplicaSet::Encoded(record))) = self.records.first() else { return 0 };
         record.iter().step_by(CACHE_LINE).take(PREFETCH_LINES).fold(0, |sum, byte| sum ^ byte)
     }
 
@@ -352,24 +372,25 @@ impl KeyRead<'_> {
             read_repair::is_needed(self.plan, &self.replies),
             self.replies.resolved().count() as u32,
         );
-        if let ([(node, set)], false) = (&self.records[..], repair) {
-            return Ok(ReadResult {
-                set: LazySet::from_bytes(set).map_err(|_| Unfinished::Corrupt(*node))?,
-                agreed,
-                responders,
-            });
-        }
-        let mut sets = self.records.iter().map(|(node, set)| {
-            SiblingSet::decode_shared(set).map_err(|_| Unfinished::Corrupt(*node))
-        });
-        let mut set = sets.next().transpose()?.unwrap_or_default();
-        for other in sets {
-            set.merge_in(&other?);
+        let mut states = self
+            .records
+            .iter()
+            .map(|(node, set)| set.decode().map_err(|_| Unfinished::Corrupt(*node)));
+        let mut state = states.next().transpose()?.unwrap_or_default();
+        for other in states {
+            state.merge_in(other?);
         }
         if repair {
-            let found = (set, std::mem::take(&mut self.replies), self.quorum.tally.clone());
-            return Err(Unfinished::NeedsRepair(Box::new(found)));
+            let (records, replies) =
+                (std::mem::take(&mut self.records), std::mem::take(&mut self.replies));
+            let found = read_repair::DivergentRead {
+                merged: state,
+                records,
+                replies,
+                tally: self.quorum.tally.clone(),
+            };
+            return Err(Unfinished::NeedsRepair(found.into()));
         }
-        Ok(ReadResult { set: LazySet::Decoded(set), agreed, responders })
+        Ok(ReadResult { state, agreed, responders })
     }
 }

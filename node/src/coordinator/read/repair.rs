@@ -13,21 +13,46 @@ use kvasir_core::version::SiblingSet;
 use tokio::time::Instant;
 
 use super::full_disks;
+use crate::coordinator::messages::catch_up::Outgoing;
+use crate::coordinator::messages::fetch::digest;
 use crate::coordinator::messages::inbox::Inbox;
 use crate::coordinator::messages::replicate::WritePurpose;
 use crate::coordinator::quorum::{Event, Quorum, Stop};
-use crate::coordinator::request::Durability;
 use crate::coordinator::request::error::RequestError;
+use crate::coordinator::request::{Durability, InlineVec};
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::latency::SLOW;
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::placement::Nodes;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
-use crate::peer::{Delta, Refusal};
+use crate::peer::Refusal;
 use crate::planted::is_anti_entropy_only;
+use crate::replica::{KeyState, ReplicaSet};
 
 /// The timeout of a repair that no client waits for.
 const BACKGROUND_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A read whose replicas differ.
+pub(crate) struct DivergentRead {
+    pub merged: KeyState,
+    /// The records that were fetched.
+    pub records: InlineVec<(NodeId, ReplicaSet)>,
+    pub replies: ReadReplies<[u8; 16]>,
+    pub tally: QuorumTally,
+}
+
+impl DivergentRead {
+    /// Returns the version of a large collection that `node` has, or else the most likely one.
+    fn version_at(&self, node: NodeId) -> &SiblingSet {
+        let digest = |node| {
+            self.replies.resolved().find(|(other, _)| *other == node).map(|(_, digest)| digest)
+        };
+        match self.records.iter().rfind(|(source, _)| digest(*source) == digest(node)) {
+            Some((_, ReplicaSet::Decoded(state))) => &state.set,
+            _ => &self.merged.set,
+        }
+    }
+}
 
 /// Replicas that agree need no repair, unless one is moving and its other owner may lack the
 /// record.
@@ -40,18 +65,17 @@ pub(crate) fn is_needed(plan: &Plan, replies: &ReadReplies<[u8; 16]>) -> bool {
 pub(crate) async fn repair(
     worker: &Worker,
     plan: &Rc<Plan>,
-    set: SiblingSet,
-    (replies, read): (&ReadReplies<[u8; 16]>, &QuorumTally),
+    found: DivergentRead,
     options: &QuorumOptions,
-) -> Result<(SiblingSet, u32), Stop> {
+) -> Result<(KeyState, u32), Stop> {
+    let (replies, read) = (&found.replies, &found.tally);
     if !replies.agree() {
         Metrics::increment(&worker.metrics.divergent_reads);
     }
-    let delta = Delta { set: set.encode().into(), durability: Durability::Group };
-    let merged = plan.formed.digest(&delta.set);
+    let (set, merged) = (Rc::new(found.merged.set.clone()), digest(plan, &found.merged.set));
     let agreed = replies.resolved().filter(|(_, digest)| *digest == merged).count() as u32;
     if merged.is_none() || is_anti_entropy_only() {
-        return Ok((set, agreed));
+        return Ok((found.merged, agreed));
     }
     // Owners that took no part in the read can take part in the repair.
     let was_read = |node: NodeId| replies.resolved().any(|(other, _)| other == node);
@@ -67,6 +91,7 @@ pub(crate) async fn repair(
     quorum.skip(owners.iter().filter(|owner| was_read(owner.node)).count());
     let send = |node, responder| {
         Metrics::increment(&worker.metrics.repairs);
+        let delta = Outgoing::from_base(found.version_at(node), &set, Durability::Group);
         worker.replicate(plan, node, &delta, WritePurpose::ReadRepair, responder);
     };
     for (node, digest) in replies.resolved().filter(|(node, _)| plan.owner(*node).is_some()) {
@@ -89,17 +114,19 @@ pub(crate) async fn repair(
             Err(Stop::Failed(
                 RequestError::QuorumNotReached { .. } | RequestError::DiskFull { .. },
             )) if quorum.failures.nodes.iter().any(|(_, reason)| *reason == Refusal::DiskFull) => {
-                return Ok(full_disks::read_without_repair(
+                let read = full_disks::read_without_repair(
                     worker,
                     plan,
-                    set,
+                    Rc::unwrap_or_clone(set),
                     options.level,
                     deadline,
-                )
-                .await);
+                );
+                let (mut state, (set, agreed)) = (found.merged, read.await);
+                state.set = set;
+                return Ok((state, agreed));
             }
             Err(stop) => return Err(stop),
         }
     }
-    Ok((set, agreed))
+    Ok((found.merged, agreed))
 }

@@ -57,6 +57,9 @@ impl From<OpResult> for FlatResult {
             Output::Scores(all) => flat.with(all, |score| (empty(), score.map(encode))),
             Output::Scored(all) => flat.with(all, |(name, score)| (name, Some(encode(score)))),
             Output::Items(all) => flat.with(all, |item| (item, None)),
+            Output::Page(count, page) => {
+                Self { count, elements: Self::from(OpResult::from(*page)).elements, ..flat }
+            }
             Output::Positions(all) => flat.with(all, |index| (index.to_string().into(), None)),
         }
     }
@@ -103,6 +106,9 @@ impl FlatResult {
             KeyOp::SetFields(_) | KeyOp::SetFieldIfAbsent(..) => Output::Count(count),
             KeyOp::AddMembers(_) | KeyOp::RemoveElements(..) => Output::Count(count),
             KeyOp::Pop(..) => Output::Members(self.take_all(name)?),
+            KeyOp::Scan { kind, .. } => {
+                Output::Page(count, self.take_output(&KeyOp::GetElements(*kind, None))?.into())
+            }
             KeyOp::GetElements(kind, None) => match kind {
                 RedisType::Set => Output::Members(self.take_all(name)?),
                 RedisType::SortedSet => Output::Scored(self.take_all(scored)?),

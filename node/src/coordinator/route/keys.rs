@@ -11,9 +11,9 @@ use std::task::ready;
 use bytes::Bytes;
 use futures_util::future::{OptionFuture, join3, maybe_done};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use kvasir_core::quorum::ConsistencyLevel;
-use kvasir_core::redis::{KeyCommand, LazySet, OpResult, RedisKey};
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
 
+use super::{base_level, query};
 use crate::coordinator::read::quorum_read::{self, Unfinished};
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{
@@ -21,9 +21,10 @@ use crate::coordinator::request::{
 };
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
-use crate::coordinator::write::commands::{ReadOnlyExecutor, are_light, lazy_entries};
+use crate::coordinator::write::commands::{ReadOnlyExecutor, are_light};
 use crate::coordinator::{read, route};
 use crate::peer::BATCH_KEYS_MAX;
+use crate::replica::KeyState;
 
 pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: ResultCallback<'_>) {
     let mut keys = std::mem::take(&mut request.keys);
@@ -33,12 +34,17 @@ pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: Re
         let on_result = &move |index, outcome| on_result(first + index, outcome);
         let (mut reads, mut writes) = (ReadOnlyKeys::default(), Vec::new());
         let mut list_reads = ReadOnlyKeys { needs_majority: true, ..ReadOnlyKeys::default() };
-        for (index, (key, commands)) in keys.iter().enumerate() {
-            match worker.plan(&request.bucket, key).map(Rc::new) {
+        let key_count = keys.len();
+        for (index, (key, commands)) in keys.iter_mut().enumerate() {
+            let plan = worker.plan(&request.bucket, key).map(Rc::new);
+            if plan.as_ref().is_ok_and(|plan| plan.is_at_base_level()) {
+                base_level::scan_everything(commands);
+            }
+            match plan {
                 Ok(plan) if commands.iter().all(|command| command.is_read_only()) => {
                     match commands.iter().any(KeyCommand::is_conditional) {
-                        true => list_reads.push(index, plan, keys.len()),
-                        false => reads.push(index, plan, keys.len()),
+                        true => list_reads.push(worker, index, plan, key_count),
+                        false => reads.push(worker, index, plan, key_count),
                     }
                 }
                 Ok(plan) => writes.push((index, plan)),
@@ -60,8 +66,8 @@ pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: Re
             }
         }));
         // Boxed, so that batches without lists do not carry this future.
-        let list_reads = (!list_reads.plans.is_empty())
-            .then(|| Box::pin(list_reads.run(worker, request, keys, on_result)));
+        let list_reads =
+            list_reads.first().map(|_| Box::pin(list_reads.run(worker, request, keys, on_result)));
         let reads = reads.run(worker, request, keys, on_result);
         join3(reads, OptionFuture::from(list_reads), writes.count()).await;
         first += keys.len();
@@ -75,13 +81,21 @@ struct ReadOnlyKeys {
     plans: Vec<Rc<Plan>>,
     /// The index of each plan's key among all keys.
     indexes: Vec<usize>,
-    /// Whether a majority of the owners must respond, whatever the bucket's settings. Such a read
-    /// is linearizable with atomic writes, without a round of Paxos.
+    /// See [`query::options`].
     needs_majority: bool,
+    /// The large collections of other owners, with their indexes.
+    large: Vec<(usize, Rc<Plan>)>,
 }
 
 impl ReadOnlyKeys {
-    fn push(&mut self, index: usize, plan: Rc<Plan>, key_count: usize) {
+    fn first(&self) -> Option<&Rc<Plan>> {
+        self.plans.first().or(self.large.first().map(|(_, plan)| plan))
+    }
+
+    fn push(&mut self, worker: &Worker, index: usize, plan: Rc<Plan>, key_count: usize) {
+        if !plan.owns() && worker.large_keys.contains(plan.key.hash()) {
+            return self.large.push((index, plan));
+        }
         self.plans.reserve(key_count - index);
         self.plans.push(plan);
         self.indexes.reserve(key_count - index);
@@ -95,40 +109,48 @@ impl ReadOnlyKeys {
         keys: &[(Bytes, InlineVec<KeyCommand>)],
         on_result: ResultCallback<'_>,
     ) {
-        let Some(first) = self.plans.first() else { return };
-        let (level, sloppy) =
-            self.needs_majority.then_some((ConsistencyLevel::Quorum, false)).unzip();
-        let options = &first.read_options(level, sloppy, request.deadline);
+        let Some(first) = self.first() else { return };
+        let options = &query::options(first, self.needs_majority, request.deadline);
         let reader = &ReadOnlyExecutor::new(worker, options);
-        let commands = |position: usize| &keys[self.indexes[position]].1;
         // A key that needs a repair, a retry or much work continues in its own concurrent future.
-        let unfinished = RefCell::new(FuturesUnordered::new());
-        let mut attempt = pin!(maybe_done(quorum_read::attempt(
-            worker,
-            &self.plans,
-            options,
-            quorum_read::Prior::default(),
-            |position, outcome| match outcome {
-                Ok(read) if are_light(commands(position), lazy_entries(&read.set)) => {
-                    on_result(
-                        self.indexes[position],
-                        reader.execute_inline(read.set, commands(position)),
-                    )
+        let finish = async |index: usize, plan: Rc<Plan>, outcome: Result<KeyState, Unfinished>| {
+            let results = async {
+                let commands = &keys[index].1;
+                if let Err(Unfinished::Large) = outcome
+                    && let Some(results) = query::at_owner(worker, &plan, commands, options).await?
+                {
+                    return Ok(results);
                 }
-                outcome => unfinished.borrow().push(async move {
-                    let set = match outcome {
-                        Ok(read) => Ok(read.set),
-                        Err(rest) => {
-                            finish_read(worker, &self.plans[position], request, options, rest).await
-                        }
-                    };
-                    on_result(
-                        self.indexes[position],
-                        reader.execute(&self.plans[position], set, commands(position)).await,
+                let state = match outcome {
+                    Ok(state) => state,
+                    Err(rest) => finish_read(worker, &plan, request, options, rest).await?,
+                };
+                reader.execute(&plan, state, commands).await
+            };
+            on_result(index, results.await);
+        };
+        let large = self
+            .large
+            .iter()
+            .map(|(index, plan)| finish(*index, plan.clone(), Err(Unfinished::Large)));
+        let unfinished = RefCell::new(FuturesUnordered::from_iter(large));
+        let done = |position: usize, outcome: Result<quorum_read::ReadResult, Unfinished>| {
+            let (index, plan) = (self.indexes[position], &self.plans[position]);
+            match &outcome {
+                Ok(read) if are_light(worker, &keys[index].1, &read.state) => {
+                    return on_result(
+                        index,
+                        Ok(reader.execute_inline(&read.state, &keys[index].1)),
                     );
-                }),
+                }
+                Err(Unfinished::Large) => worker.large_keys.insert(plan.key.hash()),
+                _ => {}
             }
-        )));
+            unfinished.borrow().push(finish(index, plan.clone(), outcome.map(|read| read.state)));
+        };
+        let prior = quorum_read::Prior { skips_large: true, ..Default::default() };
+        let mut attempt =
+            pin!(maybe_done(quorum_read::attempt(worker, &self.plans, options, prior, done)));
         poll_fn(|cx| {
             let attempted = attempt.as_mut().poll(cx);
             while ready!(unfinished.borrow_mut().poll_next_unpin(cx)).is_some() {}
@@ -145,7 +167,7 @@ async fn finish_read(
     request: &KeysRequest,
     options: &QuorumOptions,
     unfinished: Unfinished,
-) -> Result<LazySet, RequestError> {
+) -> Result<KeyState, RequestError> {
     match read::finish(worker, plan.clone(), options, unfinished).await {
         Err(RequestError::Moved { .. }) => {
             let KeysRequest { deadline, .. } = *request;
@@ -157,9 +179,9 @@ async fn finish_read(
                 sloppy: Some(options.sloppy),
                 deadline,
             };
-            Ok(LazySet::Decoded(route::get(worker, get).await?.set))
+            Ok(route::get(worker, get).await?.set.into())
         }
-        read => Ok(read?.set),
+        read => Ok(read?.state),
     }
 }
 
@@ -172,7 +194,9 @@ pub(crate) fn read_cached(
 ) {
     let local = |plan: &Plan| plan.reads_locally(plan.settings.r);
     let planned: Vec<_> = commands
-        .take_while(|(_, command)| !command.is_conditional())
+        .take_while(|(_, command)| {
+            !command.is_conditional() && !matches!(command.op, KeyOp::Scan { .. })
+        })
         .map_while(|(key, command)| Some((worker.plan(bucket, key).ok().filter(local)?, command)))
         .collect();
     if planned.is_empty() {
@@ -181,11 +205,10 @@ pub(crate) fn read_cached(
     worker.replica.store().prefetch(planned.iter().map(|(plan, _)| &plan.key));
     let now_ms = worker.replica.key_now_ms();
     let results = planned.iter().map_while(|(plan, command)| {
-        let set = quorum_read::cached(worker, plan)
-            .filter(|set| are_light(std::slice::from_ref(command), lazy_entries(set)))?
-            .decode_for(std::slice::from_ref(command), now_ms, worker.collection_max_bytes)
-            .ok()?;
-        on_result(RedisKey::from_set(&set, now_ms).apply(command)).then_some(())
+        let state = quorum_read::cached(worker, plan)?;
+        (are_light(worker, std::slice::from_ref(command), &state)
+            && on_result(state.key(now_ms).apply(command)))
+        .then_some(())
     });
     worker.metrics.inline_reads.fetch_add(results.count() as u64, Relaxed);
 }

@@ -120,7 +120,7 @@ impl<'a> Exclusive<'a> {
     pub async fn read_record(&self) -> Result<SiblingSet, RequestError> {
         let plan = self.plan()?;
         let options = plan.read_options(None, Some(false), Instant::now() + self.timeout).quorum();
-        Ok(Box::pin(read(self.worker, &plan, &options)).await?.set.decode()?)
+        Ok(Box::pin(read(self.worker, &plan, &options)).await?.state.set)
     }
 
     /// Makes sure that an owner that is down gets a hint. Only owners store hints, so a non-owner

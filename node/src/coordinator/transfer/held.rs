@@ -4,8 +4,8 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kvasir_core::atomic::{Draft, Fork, RoundParams};
-use kvasir_core::redis::{KeyCommand, OpResult};
-use kvasir_core::version::{Ballot, CodecError};
+use kvasir_core::redis::{IndexCache, KeyCommand, OpResult};
+use kvasir_core::version::{Ballot, SiblingSet};
 
 use super::exclusive::Exclusive;
 use crate::coordinator::atomic::paxos::RoundWork;
@@ -41,12 +41,15 @@ impl RoundWork for Round<'_> {
     fn draft(
         &self,
         ballot: Ballot,
-        promised: &[Bytes],
+        promised: &[SiblingSet],
+        index: IndexCache,
         params: RoundParams,
-    ) -> Result<Draft, CodecError> {
+    ) -> Draft {
         match *self {
-            Self::Fork { now_ms } => Draft::new(ballot, promised, RoundParams { now_ms, ..params }),
-            Self::Join(_) => Draft::without_expiry(ballot, promised, params),
+            Self::Fork { now_ms } => {
+                Draft::new(ballot, promised, index, RoundParams { now_ms, ..params })
+            }
+            Self::Join(_) => Draft::without_expiry(ballot, promised, index, params),
         }
     }
 
@@ -94,8 +97,15 @@ impl<'a> HeldKey<'a> {
         let memory = &mut worker.serial.round_memory.reservation();
         loop {
             let clock = draft.script_clock(self.now_us);
-            let mut runner =
-                DraftRunner { worker, plan, memory, is_large: true, clock, result_bytes: 0 };
+            let mut runner = DraftRunner {
+                worker,
+                plan,
+                memory,
+                is_large: true,
+                cached_bytes: 0,
+                clock,
+                result_bytes: 0,
+            };
             match runner.run(&job, draft).await {
                 Ok(KeyOutcome::Update(results)) => return Ok(results),
                 Ok(_) => return Err(RequestError::unexpected_reply(false)),

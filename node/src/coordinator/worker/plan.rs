@@ -33,9 +33,6 @@ pub(crate) struct QuorumOptions {
     pub sloppy: bool,
     pub durability: Durability,
     pub deadline: Instant,
-    /// Whether a write returns the whole record. The record can be far larger than the write, and
-    /// stays in memory until the replicas respond.
-    pub keeps_record: bool,
 }
 
 impl QuorumOptions {
@@ -72,7 +69,6 @@ impl Plan {
             sloppy: sloppy.unwrap_or(self.settings.sloppy),
             durability: durability.unwrap_or(self.settings.durability),
             deadline,
-            keeps_record: false,
         }
     }
 
@@ -120,6 +116,11 @@ impl Plan {
     /// Whether a member may still run 0.8, which rules out newer formats and messages.
     pub fn is_at_base_level(&self) -> bool {
         self.formed.ring.document().feature_level.is_base()
+    }
+
+    /// Whether the key may be a large collection, and peers know the messages for those.
+    pub fn may_be_large(&self) -> bool {
+        self.settings.mode == Mode::Redis && !self.is_at_base_level()
     }
 
     /// Whether writes add expiry metadata (a timeline).

@@ -6,10 +6,11 @@
 
 use std::cell::Cell;
 use std::rc::Rc;
+use std::sync::Arc;
 
 use kvasir_core::redis::properties::{Cost, Properties};
-use kvasir_core::redis::{KeyCommand, KeyOp, LazySet, OpResult, Output, RedisKey};
-use kvasir_core::version::{Payload, SiblingSet};
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult, Output, RedisKey};
+use kvasir_core::version::{ListItems, Payload, SiblingSet};
 use tokio::time::Instant;
 
 use crate::coordinator::read::read;
@@ -19,6 +20,7 @@ use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::memory::{Reservation, UNRESERVED_BYTES};
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::peer::frame::BODY_MAX_BYTES;
+use crate::replica::{CachedKey, KeyState};
 use crate::time_slice::{SLICE, in_turn};
 
 /// How many commands, names and entries may be processed without checking the clock.
@@ -34,24 +36,41 @@ const LISTS_MAX_BYTES: usize = 128 << 20;
 /// Limit on the records of a batch that have been read and are waiting for memory.
 const WAITING_MAX_BYTES: usize = 64 << 20;
 
-pub(crate) fn entries(set: &SiblingSet) -> usize {
-    let items = set.siblings().values().map(|sibling| match &sibling.payload {
-        Payload::List { items, .. } => items.len() / STORED_ENTRY_BYTES,
-        _ => 0,
+fn entries(set: &SiblingSet) -> usize {
+    let items = set.siblings().unnamed().map(|(_, sibling)| match &sibling.payload {
+        Payload::List { items: ListItems::Packed(items), .. } => items.len() / STORED_ENTRY_BYTES,
+        other => other.positioned_items().map_or(0, |items| items.len()),
     });
     set.siblings().len() + set.increments().runs().len() + items.sum::<usize>()
 }
 
-/// Returns an upper estimate of the number of entries, without decoding the record.
-pub(crate) fn lazy_entries(set: &LazySet) -> usize {
-    match set {
-        LazySet::Decoded(set) => entries(set),
-        LazySet::Encoded(bytes) => bytes.len() / STORED_ENTRY_BYTES,
+fn has_scan(commands: &[KeyCommand]) -> bool {
+    commands.iter().any(|command| matches!(command.op, KeyOp::Scan { .. }))
+}
+
+/// Builds on a reader thread what the index of a cached collection lacks for these commands.
+pub(crate) async fn build_index(
+    worker: &Worker,
+    cached: Option<&Arc<CachedKey>>,
+    commands: &[KeyCommand],
+) {
+    if let Some(cached) = cached {
+        let replica = &worker.replica;
+        Box::pin(cached.build_index(replica.store(), replica.key_now_ms(), has_scan(commands)))
+            .await;
     }
 }
 
-/// Whether these commands are certain to be quick and small on a key with `entries` entries.
-pub(crate) fn are_light(commands: &[KeyCommand], entries: usize) -> bool {
+/// Whether these commands are certain to be quick and small on a key that was read.
+pub(crate) fn are_light(worker: &Worker, commands: &[KeyCommand], state: &KeyState) -> bool {
+    let is_indexed =
+        |cached: &CachedKey| cached.is_indexed(worker.replica.key_now_ms(), has_scan(commands));
+    are_light_on(commands, &state.set, state.cached.as_deref().is_some_and(is_indexed))
+}
+
+pub(crate) fn are_light_on(commands: &[KeyCommand], set: &SiblingSet, is_indexed: bool) -> bool {
+    let entries = entries(set);
+    let unindexed = if is_indexed { 0 } else { entries };
     let items = |command: &KeyCommand| {
         let Properties { cost, arguments, .. } = command.properties();
         match cost {
@@ -61,7 +80,7 @@ pub(crate) fn are_light(commands: &[KeyCommand], entries: usize) -> bool {
         }
     };
     commands.len() <= LIGHT_ITEMS
-        && entries + commands.len() + commands.iter().map(items).sum::<usize>() <= LIGHT_ITEMS
+        && unindexed + commands.len() + commands.iter().map(items).sum::<usize>() <= LIGHT_ITEMS
 }
 
 /// Returns when to abandon a request, so that its client learns in time that nothing was stored.
@@ -118,8 +137,8 @@ pub(crate) async fn execute_sliced<S, E>(
 }
 
 /// Estimates the most memory that non-atomic commands allocate.
-pub(crate) fn estimate_memory(commands: &[KeyCommand], set: Option<&LazySet>) -> usize {
-    let entries = set.map_or(0, lazy_entries);
+pub(crate) fn estimate_memory(commands: &[KeyCommand], state: &KeyState) -> usize {
+    let entries = entries(&state.set);
     let (mut results, mut value) = (size_of::<OpResult>() * commands.len(), None);
     for command in commands {
         results += command.returned_max(entries) * OpResult::ELEMENT_OVERHEAD_BYTES;
@@ -127,13 +146,14 @@ pub(crate) fn estimate_memory(commands: &[KeyCommand], set: Option<&LazySet>) ->
             value = value.max(Some(offset.unwrap_or(0).min(1 << 30) as usize));
         }
     }
-    if let (Some(end), Some(LazySet::Decoded(set))) = (&mut value, set) {
-        let old = set.top().and_then(|(_, newest)| newest.payload.value());
+    if let Some(end) = &mut value {
+        let old = state.set.top().and_then(|(_, newest)| newest.payload.value());
         *end = (*end).max(old.map_or(0, |old| old.len()));
     }
     // A value is copied into the log, the memtable and the frames for other owners.
     match results + 4 * value.unwrap_or(0) {
         small @ ..=UNRESERVED_BYTES => small,
+        large if state.cached.is_some() => large,
         large => large + entries * DECODED_ENTRY_BYTES,
     }
 }
@@ -201,53 +221,44 @@ impl<'a> ReadOnlyExecutor<'a> {
         Self { worker, options, waiting_bytes: Cell::new(0) }
     }
 
-    fn decode(
-        &self,
-        set: LazySet,
-        commands: &[KeyCommand],
-        now_ms: u64,
-    ) -> Result<RedisKey, RequestError> {
-        let set = set.decode_for(commands, now_ms, self.worker.collection_max_bytes)?;
-        Ok(RedisKey::from_set(&set, now_ms))
-    }
-
     /// Executes commands that [`are_light`].
-    pub fn execute_inline(
-        &self,
-        set: LazySet,
-        commands: &[KeyCommand],
-    ) -> Result<InlineVec<OpResult>, RequestError> {
-        let now_ms = self.worker.replica.key_now_ms();
-        let mut key = self.decode(set, commands, now_ms)?;
-        Ok(commands.iter().map(|command| key.apply(command)).collect())
+    pub fn execute_inline(&self, state: &KeyState, commands: &[KeyCommand]) -> InlineVec<OpResult> {
+        let mut key = state.key(self.worker.replica.key_now_ms());
+        commands.iter().map(|command| key.apply(command)).collect()
     }
 
     /// Executes any commands, in time slices if necessary.
     pub async fn execute(
         &self,
         plan: &Rc<Plan>,
-        set: Result<LazySet, RequestError>,
+        state: KeyState,
         commands: &[KeyCommand],
     ) -> Result<InlineVec<OpResult>, RequestError> {
-        let (Self { worker, options, waiting_bytes }, set) = (self, set?);
-        if are_light(commands, lazy_entries(&set)) {
-            return self.execute_inline(set, commands);
+        let Self { worker, options, waiting_bytes } = self;
+        if are_light(worker, commands, &state) {
+            return Ok(self.execute_inline(&state, commands));
         }
-        let (needed, bytes) =
-            (estimate_memory(commands, Some(&set)), lazy_entries(&set) * STORED_ENTRY_BYTES);
+        let (needed, bytes) = (
+            estimate_memory(commands, &state),
+            state.set.stored_bytes() + entries(&state.set) * DECODED_ENTRY_BYTES,
+        );
         // If too many records are waiting for memory, drop this one and read it again later.
-        let keep_record = needed <= UNRESERVED_BYTES || waiting_bytes.get() < WAITING_MAX_BYTES;
-        let set = keep_record.then_some(set);
+        // A cached one is kept: loading it again could wait for requests that wait for this memory.
+        let keep_record = needed <= UNRESERVED_BYTES
+            || state.cached.is_some()
+            || waiting_bytes.get() < WAITING_MAX_BYTES;
+        let state = keep_record.then_some(state);
         waiting_bytes.update(|waiting| waiting + bytes);
         let memory = reserve_memory(worker, plan, needed, options.deadline).await;
         waiting_bytes.update(|waiting| waiting - bytes);
         let _memory = memory?;
-        let set = match set {
-            Some(set) => set,
-            None => Box::pin(read(worker, plan, options)).await?.set,
+        let state = match state {
+            Some(state) => state,
+            None => Box::pin(read(worker, plan, options)).await?.state,
         };
+        build_index(worker, state.cached.as_ref(), commands).await;
         let (now_ms, mut budget) = (worker.replica.key_now_ms(), ResultBudget::default());
-        let begin = || self.decode(set, commands, now_ms);
+        let begin = || Ok(state.key(now_ms));
         let execute_one =
             |key: &mut RedisKey, command: &KeyCommand| budget.admit(command, || key.apply(command));
         let executed = execute_sliced((commands, options.deadline), begin, execute_one).await?;

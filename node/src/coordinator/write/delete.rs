@@ -26,7 +26,7 @@ pub(crate) async fn delete(
     let mut context = match &request.token {
         Some(token) => plan.context(Some(token))?,
         None if overwrite_above.is_some() => Context::new(),
-        None => read(worker, plan, &options.quorum()).await?.set.decode()?.context().clone(),
+        None => read(worker, plan, &options.quorum()).await?.state.set.context().clone(),
     };
     let writes = WriteContent::Single(Payload::Tombstone, None);
     let mut intent = WriteIntent {
@@ -35,6 +35,7 @@ pub(crate) async fn delete(
         overwrite_above,
         incarnation: plan.incarnation(),
         timed: plan.is_timed(),
+        returns_record: false,
     };
     let written = overwrite::write(worker, plan, &mut intent, options).await?;
     context.insert(written.local_write.dot);

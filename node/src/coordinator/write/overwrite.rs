@@ -35,7 +35,7 @@ async fn read_and_overwrite(
     mut intent: WriteIntent,
     options: &QuorumOptions,
 ) -> Result<CompletedWrite, RequestError> {
-    let read = read(worker, plan, &options.quorum()).await?.set.decode()?;
+    let read = read(worker, plan, &options.quorum()).await?.state.set;
     intent.context.join(read.context());
     let writes = intent.writes.replacing(&read, worker.replica.key_now_ms());
     write::write(

@@ -10,9 +10,8 @@ use super::overwrite;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{GetOutcome, PutOutcome, PutRequest};
 use crate::coordinator::worker::Worker;
-use crate::coordinator::worker::plan::{Plan, QuorumOptions};
+use crate::coordinator::worker::plan::Plan;
 use crate::planted::{Bug, is_planted};
-use crate::replica::local::decode_own_set;
 use crate::replica::{WriteContent, WriteIntent};
 
 /// Returns the content to write: a plain value, or the elements of a JSON-encoded collection.
@@ -57,16 +56,15 @@ pub(crate) async fn put(
     plan: &Rc<Plan>,
     request: &PutRequest,
 ) -> Result<PutOutcome, RequestError> {
-    let options = &QuorumOptions {
-        keeps_record: request.return_set || is_planted(Bug::CoordinatorToken),
-        ..plan.write_options(request.w, request.sloppy, request.durability, request.deadline)
-    };
+    let options =
+        &plan.write_options(request.w, request.sloppy, request.durability, request.deadline);
     let mut intent = WriteIntent {
         context: plan.context(request.token.as_deref())?,
         writes: writes(worker, plan, request)?,
         overwrite_above: plan.last_write_wins().then_some(Timestamp::default()),
         incarnation: plan.incarnation(),
         timed: plan.is_timed(),
+        returns_record: request.return_set || is_planted(Bug::CoordinatorToken),
     };
 
     let mut context = intent.context.clone();
@@ -75,19 +73,16 @@ pub(crate) async fn put(
     context.insert(local_write.dot);
     local_write.duplicates.iter().for_each(|dot| context.insert(*dot));
     if is_planted(Bug::CoordinatorToken) {
-        context.join(decode_own_set(&local_write.record).context());
+        local_write.record.iter().for_each(|set| context.join(set.context()));
     }
-    let returned = request.return_set.then(|| {
-        let set = decode_own_set(&local_write.record);
-        GetOutcome {
-            token: plan.read_token(&set),
-            set,
-            conflict_mode: plan.conflict_mode(),
-            agreed: acks.count(),
-            responders: Default::default(),
-            replicas: plan.replicas(),
-            now_ms: worker.replica.now_ms(),
-        }
+    let returned = local_write.record.filter(|_| request.return_set).map(|set| GetOutcome {
+        token: plan.read_token(&set),
+        set: *set,
+        conflict_mode: plan.conflict_mode(),
+        agreed: acks.count(),
+        responders: Default::default(),
+        replicas: plan.replicas(),
+        now_ms: worker.replica.now_ms(),
     });
     Ok(PutOutcome {
         token: plan.token(&context, [local_write.dot]),

@@ -5,13 +5,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvasir_core::redis::{
-    Condition, Expiry, KeyChange, KeyCommand, KeyLimits, KeyOp, LazySet, OpResult, RedisKey,
+    Condition, Expiry, KeyChange, KeyCommand, KeyLimits, KeyOp, OpResult, RedisKey,
 };
-use kvasir_core::version::{Context, SiblingSet, Timestamp, Ttl};
+use kvasir_core::version::{Context, Timestamp, Ttl};
 use tokio::time::Instant;
 
 use super::commands::{
-    ResultBudget, are_light, estimate_memory, execute_sliced, lazy_entries, reserve_memory,
+    ResultBudget, are_light, build_index, estimate_memory, execute_sliced, reserve_memory,
 };
 use super::overwrite;
 use crate::coordinator::read::quorum_read::KnownDigest;
@@ -21,7 +21,7 @@ use crate::coordinator::request::error::RequestError;
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::latency::SLOW;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
-use crate::replica::{WriteContent, WriteIntent};
+use crate::replica::{KeyState, WriteContent, WriteIntent};
 
 pub(crate) async fn update(
     worker: &Worker,
@@ -44,29 +44,24 @@ pub(crate) async fn read_before(
     plan: &Rc<Plan>,
     options: &QuorumOptions,
     (mut known, mut began): (Option<KnownDigest>, Instant),
-) -> Result<LazySet, RequestError> {
+) -> Result<KeyState, RequestError> {
     plan.write_tally(options.level)?;
     loop {
-        let set = read_with(worker, plan, &options.quorum(), known.take()).await?.set;
+        let state = read_with(worker, plan, &options.quorum(), known.take()).await?.state;
+        build_index(worker, state.cached.as_ref(), &[]).await;
         // After a stall, others may have extended the TTL, and the write would remove live data.
         let age = began.elapsed();
-        if age < SLOW || !has_expired_within(worker, &set, age)? {
-            return Ok(set);
+        if age < SLOW || !has_expired_within(worker, &state, age) {
+            return Ok(state);
         }
         began = Instant::now();
     }
 }
 
-fn has_expired_within(worker: &Worker, set: &LazySet, age: Duration) -> Result<bool, RequestError> {
+fn has_expired_within(worker: &Worker, state: &KeyState, age: Duration) -> bool {
     let now_ms = worker.replica.key_now_ms();
     let then_ms = now_ms.saturating_sub(age.as_millis() as u64);
-    let set = match set {
-        LazySet::Decoded(set) => set,
-        LazySet::Encoded(bytes) => {
-            &LazySet::Encoded(bytes.clone()).decode_for(&[], then_ms, usize::MAX)?
-        }
-    };
-    Ok(RedisKey::from_set(set, then_ms).expires_ms().is_some_and(|at_ms| at_ms <= now_ms))
+    state.set.expires_ms(then_ms).is_some_and(|at_ms| at_ms <= now_ms)
 }
 
 /// Runs the commands on the record `before`, and writes their changes.
@@ -74,18 +69,25 @@ pub(crate) async fn apply(
     worker: &Worker,
     plan: &Rc<Plan>,
     commands: &[KeyCommand],
-    before: Option<LazySet>,
+    before: Option<KeyState>,
     options: &QuorumOptions,
 ) -> Result<InlineVec<OpResult>, RequestError> {
-    if !are_light(commands, before.as_ref().map_or(0, lazy_entries)) {
-        return Box::pin(apply_sliced(worker, plan, commands, before, options)).await;
-    }
-    let (results, intent) = {
-        let (now_ms, limits) = (worker.replica.key_now_ms(), worker.key_limits());
-        let before =
-            before.map(|set| set.decode_for(commands, now_ms, limits.collection_max_bytes));
-        run(commands, before.transpose()?.as_ref(), now_ms, plan.settings.ttl, limits)
+    let (was_read, state) = (before.is_some(), before.unwrap_or_default());
+    let (results, change) = match are_light(worker, commands, &state) {
+        true => run(
+            commands,
+            &state,
+            worker.replica.key_now_ms(),
+            plan.settings.ttl,
+            worker.key_limits(),
+        ),
+        false => {
+            return Box::pin(apply_sliced(worker, plan, commands, (state, was_read), options))
+                .await;
+        }
     };
+    drop(state.set);
+    let intent = change.map(|change| intent_from_change(change, was_read));
     if let Some(intent) = intent {
         overwrite::write(worker, plan, &mut with_plan(plan, intent), options).await?;
     }
@@ -97,29 +99,24 @@ async fn apply_sliced(
     worker: &Worker,
     plan: &Rc<Plan>,
     commands: &[KeyCommand],
-    before: Option<LazySet>,
+    (state, was_read): (KeyState, bool),
     options: &QuorumOptions,
 ) -> Result<InlineVec<OpResult>, RequestError> {
     let _memory =
-        reserve_memory(worker, plan, estimate_memory(commands, before.as_ref()), options.deadline)
-            .await?;
-    let (now_ms, was_read) = (worker.replica.key_now_ms(), before.is_some());
+        reserve_memory(worker, plan, estimate_memory(commands, &state), options.deadline).await?;
+    let now_ms = worker.replica.key_now_ms();
     let (expiry_ms, mut budget) =
         (default_expiry_ms(plan.settings.ttl, now_ms), ResultBudget::default());
-    let begin = || {
-        let limits = worker.key_limits();
-        let set = before.map(|set| set.decode_for(commands, now_ms, limits.collection_max_bytes));
-        let set = set.transpose()?.unwrap_or_default();
-        Ok((RedisKey::from_set(&set, now_ms).with_limits(limits), set))
-    };
-    let execute = |(key, _): &mut (RedisKey, SiblingSet), command: &KeyCommand| {
+    let begin = || Ok(state.key(now_ms).with_limits(worker.key_limits()));
+    let execute = |key: &mut RedisKey, command: &KeyCommand| {
         budget.admit(command, || apply_command(key, command, expiry_ms))
     };
     let (results, change) =
         match execute_sliced((commands, options.deadline), begin, execute).await? {
-            Some(((key, set), results)) => (results, key.into_change(&set)),
+            Some((key, results)) => (results, key.into_change(&state.set)),
             None => return Err(plan.deadline_error(false)),
         };
+    drop(state.set);
     if let Some(change) = change {
         let mut intent = with_plan(plan, intent_from_change(change, was_read));
         overwrite::write(worker, plan, &mut intent, options).await?;
@@ -140,22 +137,20 @@ pub(crate) fn are_blind(commands: &[KeyCommand]) -> bool {
     )
 }
 
-/// Runs the commands on `read`, which is `None` if they are blind. Returns their results and the
-/// write to make, if any. `ttl` is the bucket's default TTL in seconds.
+/// Returns the results of the commands and their change, if any. `ttl` is the bucket's default TTL
+/// in seconds.
 fn run(
     commands: &[KeyCommand],
-    read: Option<&SiblingSet>,
+    read: &KeyState,
     now_ms: u64,
     ttl: Option<u64>,
     limits: KeyLimits,
-) -> (InlineVec<OpResult>, Option<WriteIntent>) {
-    let empty = SiblingSet::new();
-    let before = read.unwrap_or(&empty);
-    let mut key = RedisKey::from_set(before, now_ms).with_limits(limits);
-    let expiry_ms = default_expiry_ms(ttl, now_ms);
+) -> (InlineVec<OpResult>, Option<KeyChange>) {
+    let (mut key, expiry_ms) =
+        (read.key(now_ms).with_limits(limits), default_expiry_ms(ttl, now_ms));
     let results =
         commands.iter().map(|command| apply_command(&mut key, command, expiry_ms)).collect();
-    (results, key.into_change(before).map(|change| intent_from_change(change, read.is_some())))
+    (results, key.into_change(&read.set))
 }
 
 /// Returns when a key that is written now expires under the bucket's `ttl`, given in seconds.
@@ -200,6 +195,7 @@ fn intent_from_change(change: KeyChange, was_read: bool) -> WriteIntent {
             overwrite_above: None,
             incarnation: 0,
             timed: false,
+            returns_record: false,
         };
     }
     let writes = match entries.pop() {
@@ -222,6 +218,7 @@ fn blind_intent(writes: WriteContent) -> WriteIntent {
         overwrite_above: Some(Timestamp::default()),
         incarnation: 0,
         timed: false,
+        returns_record: false,
     }
 }
 
@@ -236,7 +233,7 @@ mod tests {
     #[test]
     fn keepttl_on_a_missing_key_uses_the_bucket_ttl() {
         let command = KeyCommand::from(KeyOp::Set("v".into(), Expiry::Keep));
-        let mut key = RedisKey::from_set(&SiblingSet::new(), 100);
+        let mut key = KeyState::default().key(100);
         for expiry_ms in [700, 900] {
             apply_command(&mut key, &command, Some(expiry_ms));
             assert_eq!(key.expires_ms(), Some(700));

@@ -11,6 +11,7 @@ mod atomic;
 mod buckets;
 mod clients;
 mod cluster;
+mod collections;
 mod node;
 mod notifications;
 mod operations;

@@ -43,9 +43,11 @@ use crate::remote::{Authentication, RemoteClient};
 /// Sized for a cluster document with 64 K partitions, which takes a few MiB.
 const BODY_MAX_BYTES: usize = 16 << 20;
 /// The JSON limit for a cluster document, above what the largest one needs.
-const DOCUMENT_MAX: Complexity = Complexity { values: 1_500_000, objects: 400_000 };
+const DOCUMENT_MAX: Complexity =
+    Complexity { values: 1_500_000, objects: 400_000, second_level: usize::MAX };
 /// The limit for other bodies, of which the largest lists 64 K partitions.
-const REQUEST_MAX: Complexity = Complexity { values: 200_000, objects: 66_000 };
+const REQUEST_MAX: Complexity =
+    Complexity { values: 200_000, objects: 66_000, second_level: usize::MAX };
 const BACKEND_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The request handler of the admin port.
@@ -327,7 +329,7 @@ impl<B: AdminBackend> Admin<B> {
             read_body(body, headers, (&self.limits, BODY_MAX_BYTES), &self.budget).await?;
         let complexity = Complexity::measure(&bytes);
         if complexity.values > limit.values || complexity.objects > limit.objects {
-            let Complexity { values, objects } = limit;
+            let Complexity { values, objects, .. } = limit;
             let detail =
                 format!("the body has more than {values} JSON values or {objects} objects");
             return Err(Box::new(Problem::new(code::BODY_TOO_LARGE, detail)));

@@ -38,22 +38,27 @@ pub struct Complexity {
     /// Elements of arrays and members of objects; an empty array or object counts one.
     pub values: usize,
     pub objects: usize,
+    /// The values that are nested exactly two deep, like the elements of a collection.
+    pub second_level: usize,
 }
 
 impl Complexity {
     /// Counts without allocating. The text need not be valid JSON.
     pub fn measure(text: &[u8]) -> Self {
         let (mut complexity, mut rest, mut in_string) = (Self::default(), text, false);
+        let mut depth = 0_isize;
         while let [byte, after @ ..] = rest {
             rest = after;
             match (byte, in_string) {
                 (b'"', _) => in_string = !in_string,
                 (b'\\', true) => rest = rest.get(1..).unwrap_or_default(),
-                (b',' | b'[', false) => complexity.values += 1,
-                (b'{', false) => {
-                    complexity =
-                        Self { values: complexity.values + 1, objects: complexity.objects + 1 }
+                (b',' | b'[' | b'{', false) => {
+                    depth += isize::from(*byte != b',');
+                    complexity.values += 1;
+                    complexity.objects += usize::from(*byte == b'{');
+                    complexity.second_level += usize::from(depth == 2);
                 }
+                (b']' | b'}', false) => depth -= 1,
                 _ => {}
             }
         }
@@ -71,7 +76,7 @@ mod tests {
     #[test]
     fn complexity_counts_nothing_inside_strings() {
         let complexity = Complexity::measure(br#"{"a,[{": [1, "\",{", "\\", {}]}"#);
-        assert_eq!(complexity, Complexity { values: 6, objects: 2 });
+        assert_eq!(complexity, Complexity { values: 6, objects: 2, second_level: 4 });
     }
 
     #[test]

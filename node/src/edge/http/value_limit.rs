@@ -8,8 +8,8 @@
 
 use kvasir_core::limits::VALUE_HARD_MAX_BYTES;
 use kvasir_core::redis::ELEMENT_OVERHEAD_BYTES;
+use kvasir_core::redis::json;
 use kvasir_core::redis::number::parse_integer;
-use kvasir_core::redis::{json, list};
 use kvasir_core::ring::RestoreLock;
 use kvasir_core::version::Payload;
 
@@ -19,10 +19,11 @@ use super::problem::{Code, Problem};
 
 /// Worst-case JSON expansion of one byte, which is escaped as `\u0000`.
 const JSON_GROWTH: usize = 6;
-/// The JSON values that a restore accepts at any limit: thirty times the largest set by default.
-const RESTORED_JSON_VALUES_MIN: usize = 2 << 20;
+const ELEMENTS_MAX: usize = VALUE_HARD_MAX_BYTES / ELEMENT_OVERHEAD_BYTES;
+/// The JSON values that a restore accepts: as many as in the largest collection at the highest limit.
+const RESTORED_JSON_VALUES_MAX: usize = 5 * ELEMENTS_MAX + 8;
 
-const SPLIT_HINT: &str = "Split it across keys, or raise redis.collection_max_bytes. A key that grew \
+const SPLIT_HINT: &str = "Split it across keys: see redis.collection_max_bytes. A key that grew \
      past the limit by merging can be copied with `kvasir backup create` and `kvasir backup restore`.";
 
 /// The limit for one bucket and one caller.
@@ -69,17 +70,16 @@ impl ValueLimit {
         if surely_fits || content_type != Some(json::MEDIA_TYPE) {
             return Ok(());
         }
-        let values = Complexity::measure(value).values;
+        let Complexity { values, second_level, .. } = Complexity::measure(value);
         if self.is_restore {
             let detail = "the collection has too many elements to be restored";
-            let hint = "Raise redis.collection_max_bytes on every node.";
+            let hint = "Split the key in the source cluster, and take a new backup.";
             let error = || Problem::new(Code::ValueTooLarge, detail).hint(hint);
-            let values_max = RESTORED_JSON_VALUES_MIN.max(self.json_values_max());
-            return (values <= values_max).then_some(()).ok_or_else(error);
+            return (values <= RESTORED_JSON_VALUES_MAX).then_some(()).ok_or_else(error);
         }
         let collection_too_large =
             || too_large("the collection", self.collection_max_bytes).hint(SPLIT_HINT);
-        if values > self.json_values_max() {
+        if values > self.json_values_max() || second_level > ELEMENTS_MAX {
             return Err(collection_too_large());
         } else if value.len() <= self.max_bytes {
             return Ok(());
@@ -92,7 +92,7 @@ impl ValueLimit {
         }
         let is_too_long = |payload: &Payload| match payload {
             Payload::List { items, .. } => {
-                list::decode(items).any(|one| one.len() > self.max_bytes)
+                items.to_tree().values().any(|one| one.len() > self.max_bytes)
             }
             _ => payload.value().is_some_and(|value| value.len() > self.max_bytes),
         };
@@ -113,7 +113,7 @@ fn element_bytes(payload: &Payload) -> usize {
         Payload::Field { name, value } => ELEMENT_OVERHEAD_BYTES + name.len() + value.len(),
         Payload::Member(name) | Payload::Scored { name, .. } => ELEMENT_OVERHEAD_BYTES + name.len(),
         Payload::List { items, .. } => {
-            list::decode(items).map(|item| ELEMENT_OVERHEAD_BYTES + item.len()).sum()
+            items.to_tree().values().map(|item| ELEMENT_OVERHEAD_BYTES + item.len()).sum()
         }
         _ => 0,
     }

@@ -16,6 +16,8 @@ use crate::glob::Matcher;
 
 /// Maximum number of random picks when repeats are allowed.
 const RANDOM_PICKS_MAX: u64 = 100_000;
+/// Above the 10 of Redis, since each page takes a quorum read.
+const SCAN_COUNT_DEFAULT: u64 = 100;
 
 pub(super) fn read_all(
     key: &Bytes,
@@ -152,36 +154,37 @@ pub(super) fn plan_random(
     })
 }
 
-/// Parses the options of a scan and returns its pattern.
-fn pattern(options: &[Bytes]) -> Result<Bytes, RedisReply> {
-    let mut pattern = Bytes::from_static(b"*");
+/// Parses the options of a scan and returns its pattern and count.
+fn scan_options(options: &[Bytes]) -> Result<(Bytes, u64), RedisReply> {
+    let (mut pattern, mut count) = (Bytes::from_static(b"*"), SCAN_COUNT_DEFAULT);
     for option in options.chunks(2) {
         let [word, value] = option else { return syntax_error() };
         match &word.to_ascii_uppercase()[..] {
             b"MATCH" => pattern = value.clone(),
-            b"COUNT" if integer(value)? > 0 => {}
+            b"COUNT" if integer(value)? > 0 => count = integer(value)?.unsigned_abs(),
             _ => return syntax_error(),
         }
     }
-    Ok(pattern)
+    Ok((pattern, count))
 }
 
-/// Plans a scan of the elements that `read` returns, each followed by its value if it has one.
-/// All fit in the first page, so other cursors return none.
-pub(super) fn scan(args: &[Bytes], read: KeyOp) -> Parsed {
+/// Plans a page of a scan, in which each element is followed by its value if it has one.
+pub(super) fn scan(args: &[Bytes], kind: RedisType) -> Parsed {
     let cursor = std::str::from_utf8(&args[2]).ok().and_then(|text| text.parse::<u64>().ok());
     let Some(cursor) = cursor else { return error("ERR invalid cursor") };
     // As in Redis, a missing key takes precedence over invalid options.
-    let pattern = pattern(&args[3..]);
-    plan_one(&args[1], read, move |result| {
-        let pattern = match pattern {
-            Ok(pattern) => pattern,
+    let options = scan_options(&args[3..]);
+    let count = options.as_ref().map_or(1, |(_, count)| *count);
+    plan_one(&args[1], KeyOp::Scan { kind, cursor, count }, move |result| {
+        let pattern = match options {
+            Ok((pattern, _)) => pattern,
             Err(reply) if result.was_present() && result.is_applied() => return reply,
             Err(_) => Bytes::new(),
         };
+        let Output::Page(next, page) = result.output else { return result.output.into() };
         let mut matcher = Matcher::default();
-        let mut is_listed = |name: &Bytes| cursor == 0 && matcher.is_match(&pattern, name);
-        let items: Vec<Bytes> = match result.output {
+        let mut is_listed = |name: &Bytes| matcher.is_match(&pattern, name);
+        let items: Vec<Bytes> = match *page {
             Output::Members(all) => all.into_iter().filter(is_listed).collect(),
             Output::Fields(all) => {
                 let listed = all.into_iter().filter(|(name, _)| is_listed(name));
@@ -195,7 +198,7 @@ pub(super) fn scan(args: &[Bytes], read: KeyOp) -> Parsed {
         };
         let items = RedisReply::List(items.into_iter().map(RedisReply::Bytes).collect());
         matcher.finish().map_or_else(RedisReply::from, |()| {
-            RedisReply::List(vec![RedisReply::text("0"), items])
+            RedisReply::List(vec![RedisReply::Bytes(next.to_string().into()), items])
         })
     })
 }

@@ -78,5 +78,5 @@ pub fn hrandfield(args: &[Bytes], now_ms: u64) -> Parsed {
 }
 
 pub fn hscan(args: &[Bytes], _: u64) -> Parsed {
-    scan(args, KeyOp::GetElements(RedisType::Hash, None))
+    scan(args, RedisType::Hash)
 }

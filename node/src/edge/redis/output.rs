@@ -41,6 +41,7 @@ impl From<Output> for RedisReply {
             Output::Rank(rank) => rank.map_or(Self::Null, |(rank, _)| number(rank)),
             Output::Item(item) => Self::bytes_or_null(item),
             Output::Items(all) => Self::List(each(all, text)),
+            Output::Page(_, page) => (*page).into(),
             Output::Positions(all) => Self::List(each(all, number)),
         }
     }
@@ -94,7 +95,7 @@ pub(super) fn error_reply(kind: CommandError) -> RedisReply {
             }
             CommandError::CollectionTooLarge => {
                 "ERR a hash, set, sorted set or list is limited to redis.collection_max_bytes, by \
-                 default 1 MiB. try: split it across several keys, or raise that setting"
+                 default 16 MiB. try: remove elements, or split it across several keys"
             }
             CommandError::UpgradePending => {
                 "ERR sorted sets and lists need version 0.8 on every member; nothing was stored"

@@ -50,7 +50,7 @@ pub fn srandmember(args: &[Bytes], now_ms: u64) -> Parsed {
 }
 
 pub fn sscan(args: &[Bytes], _: u64) -> Parsed {
-    scan(args, KeyOp::GetElements(RedisType::Set, None))
+    scan(args, RedisType::Set)
 }
 
 /// Members in ascending order, as reads return them.

@@ -11,7 +11,6 @@ use kvasir_storage::{MemoryDisk, NoObserver, Store, StoreOptions, TableKey, Thre
 
 use super::super::write_intent::WriteContent;
 use super::*;
-use crate::replica::local::decode_own_set;
 use crate::world::Clock;
 
 struct FrozenClock;
@@ -45,6 +44,7 @@ fn write_intent(value: &'static [u8]) -> WriteIntent {
         overwrite_above: None,
         incarnation: 0,
         timed: false,
+        returns_record: true,
     }
 }
 
@@ -79,7 +79,7 @@ async fn fallback_survives_restart_and_is_erased_only_if_unchanged() {
     reopened.load_usage().await.unwrap();
     assert_eq!(reopened.usage().totals(), hint_store.usage().totals());
     let set = reopened.read(&key(b"k")).await.unwrap();
-    assert_eq!(set, decode_own_set(&first.out.record));
+    assert_eq!(&set, first.out.record.as_deref().unwrap());
     reopened.merge(&key(b"k"), set, 1, Durability::Group).await.unwrap().durable.await.unwrap();
     assert_eq!(
         reopened.usage().totals(),
@@ -198,23 +198,23 @@ async fn overwrite_covers_and_outranks_all_stored_siblings() {
         ..write_intent(b"w")
     };
     let first = owner.write_local(&key(b"k"), overwrite(0), Durability::Group).await.unwrap().out;
-    assert_eq!(decode_own_set(&first.record).siblings().len(), 1, "no other sibling is left");
+    assert_eq!(first.record.as_deref().unwrap().siblings().len(), 1, "no other sibling is left");
     assert_eq!(
-        decode_own_set(&first.record).siblings()[&first.dot].timestamp,
+        first.record.as_deref().unwrap().siblings()[&first.dot].timestamp,
         Timestamp::from_millis(300_000).next()
     );
     let second =
         owner.write_local(&key(b"k"), overwrite(900_000), Durability::Group).await.unwrap().out;
     assert_eq!(
-        decode_own_set(&second.record).siblings()[&second.dot].timestamp,
+        second.record.as_deref().unwrap().siblings()[&second.dot].timestamp,
         Timestamp::from_millis(900_000).next()
     );
     let blind =
         owner.write_local(&key(b"k"), write_intent(b"x"), Durability::Group).await.unwrap().out;
     assert_eq!(
-        decode_own_set(&blind.record).siblings().len(),
+        blind.record.as_deref().unwrap().siblings().len(),
         2,
         "in other buckets a blind write covers nothing"
     );
-    assert_eq!(decode_own_set(&blind.record).siblings()[&blind.dot].timestamp.millis(), 1_000);
+    assert_eq!(blind.record.as_deref().unwrap().siblings()[&blind.dot].timestamp.millis(), 1_000);
 }

@@ -14,7 +14,8 @@ use kvasir_core::version::{Record, SiblingSet};
 use kvasir_storage::{Change, Interrupted, SweepEntry, Sweeper, TableKey};
 
 use crate::planted::{Bug, is_planted};
-use crate::replica::local::{Replica, put};
+use crate::replica::cached::put;
+use crate::replica::local::Replica;
 use crate::replica::pruned_rows::ROWS_MIN;
 use crate::replica::view::FormedCluster;
 
@@ -93,7 +94,7 @@ impl PageScan {
         {
             findings.foldable.push(copy_key());
         }
-        if set.context().vector().len() + set.context().runs().len() < ROWS_MIN {
+        if set.context().range_count() < ROWS_MIN {
             return;
         }
         let rows = set.obsolete_rows().filter(|row| ended.contains(row[0].actor));

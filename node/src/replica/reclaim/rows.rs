@@ -8,12 +8,12 @@
 use futures_util::stream::{self, StreamExt};
 use kvasir_core::reclaim::SpentRows;
 use kvasir_core::ring::Partition;
-use kvasir_core::version::Record;
 use kvasir_core::version::prune::split_rows;
-use kvasir_storage::{Change, Durability, TableKey};
+use kvasir_storage::{Durability, TableKey};
 
 use super::ReclaimOwner;
-use crate::replica::local::put;
+use crate::replica::cached::OldRecord;
+use crate::replica::local::into_edit;
 use crate::replica::view::FormedCluster;
 
 /// Number of keys that wait for the commit log concurrently.
@@ -27,7 +27,7 @@ impl ReclaimOwner {
         partition: Partition,
         keys: Vec<SpentRows>,
     ) -> Vec<bool> {
-        let confirm = |rows| self.update_if_spent((formed, partition), rows, |_| Change::Keep);
+        let confirm = |rows| self.update_if_spent((formed, partition), rows, false);
         stream::iter(keys).map(confirm).buffered(CONCURRENCY).collect().await
     }
 
@@ -40,19 +40,19 @@ impl ReclaimOwner {
     ) -> u64 {
         let prune = async |spent: SpentRows| {
             let rows = split_rows(&spent.rows).count() as u64;
-            if self.update_if_spent((formed, partition), spent, put).await { rows } else { 0 }
+            if self.update_if_spent((formed, partition), spent, true).await { rows } else { 0 }
         };
         let pruned: Vec<u64> = stream::iter(keys).map(prune).buffered(CONCURRENCY).collect().await;
         pruned.iter().sum()
     }
 
-    /// If the rows are spent, passes the record without them to `change`, applies the result, and
-    /// waits until it is durable. An unreadable record counts as not spent.
+    /// Returns whether the rows are spent, and if it `prunes`, drops them. Waits until the record is
+    /// durable. An unreadable record counts as not spent.
     async fn update_if_spent(
         &self,
         (formed, partition): (&FormedCluster, Partition),
         SpentRows { bucket, key, rows }: SpentRows,
-        change: fn(&Record) -> Change,
+        prunes: bool,
     ) -> bool {
         let (hash, key_partition) = formed.ring.locate(&bucket, &key);
         if key_partition != partition {
@@ -62,16 +62,18 @@ impl ReclaimOwner {
             (TableKey::new(hash, &bucket, &key), self.replica.dot_allocator().clone());
         let (recent, name, now_ms) =
             (self.replica.pruned_rows.clone(), key.clone(), self.replica.now_ms());
-        let update = self.replica.store().update(&key, Durability::Group, move |old| {
-            let pruned = old.and_then(|old| dots.prune_rows(Record::decode(old).ok()?, &rows));
-            let change = pruned.as_ref().map_or(Change::Keep, change);
-            if change != Change::Keep {
-                recent.add(name, &rows, now_ms);
-            }
-            (change, pruned.is_some())
-        });
+        let update =
+            self.replica.store().edit(&key, Durability::Group, true, move |bytes, cached| {
+                let old = OldRecord { bytes, cached: cached.as_deref() };
+                let pruned = old.decode(0).ok().and_then(|record| dots.prune_rows(record, &rows));
+                let store = |record| {
+                    recent.add(name, &rows, now_ms);
+                    old.replace_with(&record)
+                };
+                into_edit(pruned.map(|record| (prunes.then(|| store(record)), ())).ok_or(()))
+            });
         match update.await {
-            Ok(applied) => applied.out && applied.durable.await.is_ok(),
+            Ok(applied) => applied.out.is_ok() && applied.durable.await.is_ok(),
             Err(_) => false,
         }
     }

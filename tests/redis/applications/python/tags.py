@@ -5,7 +5,7 @@ import sys
 
 from cashews import Cache
 
-NAMES = [f"page:{number:0185}" for number in range(6000)]
+NAMES = [f"page:{number:03000}" for number in range(6000)]
 
 
 async def main(ports):

@@ -64,7 +64,8 @@ async fn assert_shape_is_fixed(cluster: &Cluster) {
 
 /// Adds to a key of each type, and checks that it then has `count` writes.
 async fn write_all_types(cluster: &Cluster, node: usize, count: i64) {
-    let member = count.to_string();
+    // So long that the collections would be large at the next level.
+    let member = count.to_string().repeat(5_000);
     for (write, read) in [
         ("APPEND string x", "STRLEN string"),
         ("INCR counter", "INCRBY counter 0"),

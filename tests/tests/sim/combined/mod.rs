@@ -5,6 +5,7 @@
 //! delays make requests race, then a faulty phase, then an audit that reads every key of the healed
 //! cluster. Every workload runs in both phases and checks the manual's guarantees for that phase.
 //! `KVASIR_SEEDS` sets the number of runs, and `KVASIR_FIRST_SEED` the first seed.
+//! Half of the seeds treat every collection as large, and evict them at random.
 
 mod atomic;
 mod backups;

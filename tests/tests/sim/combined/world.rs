@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvasir::planted::Planted;
+use kvasir_tests::sim::ALL_LARGE;
 use rand::rngs::SmallRng;
 use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
@@ -51,7 +52,8 @@ pub struct World {
 impl World {
     pub async fn new(seed: u64, planted: Planted) -> Self {
         let hosts = 5 + seed as usize % 2;
-        let cluster = Database::new(seed, (hosts + 1, hosts), SETTINGS, planted).await;
+        let settings = [SETTINGS, if seed % 4 >= 2 { &[ALL_LARGE] } else { &[] }].concat();
+        let cluster = Database::new(seed, (hosts + 1, hosts), &settings, planted).await;
         let mut node_ids = Vec::new();
         for host in 0..=hosts {
             node_ids.push(cluster.node_id(host).await.to_string());

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use kvasir::planted::{Bug, Planted};
 use kvasir_tests::load::RedisClient;
 use kvasir_tests::load::resp::Reply;
-use kvasir_tests::sim::{NetworkConditions, run, seeds};
+use kvasir_tests::sim::{ALL_LARGE, NetworkConditions, run, seeds};
 use rand::RngExt;
 use tokio::time::sleep;
 
@@ -97,6 +97,7 @@ impl Comparison {
 
 async fn simulate(seed: u64, commands: usize, planted: Planted) -> Result<(), String> {
     let settings = if seed % 4 < 2 { &[] } else { QUICK_RECLAIM };
+    let settings = &[settings, if seed % 3 == 1 { &[ALL_LARGE] } else { &[] }].concat();
     let cluster = Database::new(seed, (HOSTS, HOSTS), settings, planted).await;
     cluster.network_faults.set(NetworkConditions { delay_ms: seed % 2 * 2, ..Default::default() });
     let client = cluster.redis_client(Duration::from_secs(60));

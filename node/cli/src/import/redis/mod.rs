@@ -50,7 +50,7 @@ pub struct RedisOptions {
     #[arg(long, value_name = "FILE")]
     pub skipped: Option<PathBuf>,
     /// Skip hashes, sets, sorted sets and lists above this size; give the cluster's
-    /// redis.collection_max_bytes [default: 1MiB]
+    /// redis.collection_max_bytes [default: 16MiB]
     #[arg(long, value_name = "SIZE", value_parser = collection_limit)]
     pub collection_max_bytes: Option<usize>,
     /// Import only the keys of this node of a Redis Cluster

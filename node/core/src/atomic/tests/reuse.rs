@@ -49,7 +49,7 @@ fn command_at(mut op: KeyOp, now_ms: u64) -> KeyCommand {
 fn run_atomic(read: &SiblingSet, round: u64, now_ms: u64, commands: &[KeyCommand]) -> SiblingSet {
     let params = RoundParams { now_ms, window_ms: WINDOW_MS, ..PARAMS };
     let mut draft =
-        Draft::new(ballot(round, 1), &[read.encode().into()], params).expect("a valid record");
+        Draft::new(ballot(round, 1), std::slice::from_ref(read), Default::default(), params);
     draft.update(|key| commands.iter().for_each(|command| drop(key.apply(command))));
     draft.propose().committed()
 }

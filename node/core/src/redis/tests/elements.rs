@@ -213,7 +213,7 @@ fn delete_keeps_concurrently_added_elements() {
 
 #[test]
 fn hash_size_limit_applies_to_commands_not_merges() {
-    let value = Bytes::from(vec![b'v'; 600_000]);
+    let value = Bytes::from(vec![b'v'; 9_000_000]);
     let put = |name: &'static str| {
         command(KeyOp::SetFields(vec![(name.into(), value.clone())]), Condition::Always)
     };

@@ -3,10 +3,10 @@
 pub(crate) mod commands;
 mod element_histories;
 mod elements;
-mod excerpts;
 mod increments;
 pub(crate) mod random_commands;
 mod recorded;
+mod scans;
 mod sorted_sets;
 mod timelines;
 
@@ -16,7 +16,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
-use crate::version::tests::{any_hash, any_redis_set, name, redis_entry_of};
+use crate::version::tests::{any_redis_set, name, redis_entry_of};
 use crate::version::*;
 
 fn score(number: i32) -> Score {

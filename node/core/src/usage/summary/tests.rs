@@ -21,8 +21,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 3_000, ..ProptestConfig::default() })]
 
     #[test]
-    fn summary_agrees_with_reads(set in any_stored(), now_ms in (15..50u64).prop_map(|n| n * 100)) {
-        let summary = RecordSummary::from_record(&Record::from_set(set.clone()).encode());
+    fn summary_agrees_with_reads(set in any_stored(), is_large: bool, now_ms in (15..50u64).prop_map(|n| n * 100)) {
+        let mut bytes = Record::from_set(set.clone()).encode();
+        if is_large {
+            bytes = Trailer::describing(&set).seal(pieces::BASE, &bytes);
+        }
+        let summary = RecordSummary::from_record(&bytes);
         let now = Visibility::Until { expires_ms: now_ms, ttl_ms: u64::MAX };
         prop_assert_eq!(summary.incarnation, set.incarnation());
         prop_assert_eq!(summary.latest > now, set.latest(now_ms).is_some());
@@ -55,7 +59,7 @@ proptest! {
 #[test]
 fn envelope_is_frozen_and_canonical() {
     assert_eq!(SiblingSet::new().in_incarnation(300).encode(), [4, 1, 0xac, 2, 1, 0, 0, 0]);
-    let (empty, unknown) = ([4, 0, 1, 0, 0, 0], [4, 5, 7, 1, 0, 0, 0]);
+    let (empty, unknown) = ([4, 0, 1, 0, 0, 0], [4, 9, 7, 1, 0, 0, 0]);
     for bad in [&[4, 1, 0, 1, 0, 0, 0][..], &empty, &unknown, &[4, 1, 7, 4, 1, 7, 1, 0, 0, 0]] {
         assert!(matches!(SiblingSet::decode(bad), Err(CodecError::NotCanonical(_))), "{bad:?}");
     }

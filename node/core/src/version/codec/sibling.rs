@@ -2,6 +2,8 @@
 
 use super::{CodecError, ORDERED_VERSION, Reader, TYPED_VERSION, put_number};
 use crate::version::hybrid_clock::Timestamp;
+use crate::version::list_items::{ListItems, encode_positions, pack};
+use crate::version::reader::put_bytes;
 use crate::version::sibling::{Payload, Sibling};
 
 use crate::version::codec::table::TABLE_VERSION;
@@ -14,6 +16,7 @@ const FLAG_TTL: u8 = 16;
 const FLAG_FIELD: u8 = 32;
 const FLAG_MEMBER: u8 = 64;
 const FLAG_LIST: u8 = 128;
+const FLAGS_POSITIONED: u8 = FLAG_LIST | FLAG_CONTENT_TYPE;
 const FLAGS_SCORED: u8 = FLAG_VALUE | FLAG_FIELD | FLAG_MEMBER;
 
 pub(crate) fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
@@ -36,9 +39,14 @@ pub(crate) fn put_sibling(out: &mut Vec<u8>, sibling: &Sibling) {
         Payload::List { keeps_ttl: true, .. } => FLAG_VALUE | FLAG_LIST | FLAG_KEEP_TTL,
         Payload::List { .. } => FLAG_VALUE | FLAG_LIST,
     };
-    out.push(flags);
+    let positioned = sibling.payload.positioned_items();
+    out.push(flags | positioned.map_or(0, |_| FLAGS_POSITIONED));
     if let Some(expires_ms) = sibling.expires_ms {
         put_number(out, expires_ms);
+    }
+    if let Some(items) = positioned {
+        put_bytes(out, &encode_positions(items));
+        return put_bytes(out, &pack(items.values()));
     }
     let prefix = match &sibling.payload {
         Payload::Field { name, .. } | Payload::Scored { name, .. } => Some(&name[..]),
@@ -59,32 +67,19 @@ fn is_score(bytes: &[u8]) -> bool {
 
 /// A sibling without its value. Its methods mirror those of [`Payload`].
 #[derive(Clone, Copy)]
-pub(crate) struct SiblingHeader<'a> {
-    /// The name of a field or member.
-    pub name: &'a [u8],
-    value: &'a [u8],
+pub(crate) struct SiblingHeader {
     pub timestamp: Timestamp,
     pub expires_ms: Option<u64>,
     flags: u8,
 }
 
-impl SiblingHeader<'_> {
+impl SiblingHeader {
     pub fn has_value(self) -> bool {
         self.flags & (FLAG_VALUE | FLAG_MEMBER) != 0
     }
 
     pub fn is_element(self) -> bool {
         self.flags & (FLAG_FIELD | FLAG_MEMBER) != 0
-    }
-
-    /// Returns a bit that differs between the elements of hashes, sets and sorted sets.
-    pub fn element_type_bit(self) -> u8 {
-        1 << ((self.flags & (FLAG_FIELD | FLAG_MEMBER)) / FLAG_FIELD)
-    }
-
-    /// Returns the encoded score of a member of a sorted set.
-    pub fn score(&self) -> Option<&[u8]> {
-        (self.flags == FLAGS_SCORED).then_some(self.value)
     }
 
     pub fn is_string_entry(self) -> bool {
@@ -100,29 +95,28 @@ impl SiblingHeader<'_> {
     }
 }
 
-impl<'a> Reader<'a> {
+impl Reader<'_> {
     /// Skips a sibling without copying or validating it, and returns its header.
     #[inline(always)]
-    pub(crate) fn skip_sibling(&mut self) -> Result<SiblingHeader<'a>, CodecError> {
+    pub(crate) fn skip_sibling(&mut self) -> Result<SiblingHeader, CodecError> {
         let (timestamp, flags) =
             (Timestamp(self.fixed("a stamp")?), self.byte("a sibling's flags")?);
         let expires_ms =
             (flags & FLAG_EXPIRES != 0).then(|| self.number("an expiry")).transpose()?;
-        let mut texts = [&[][..]; 2];
-        for (text, flag) in
-            texts.iter_mut().zip([FLAG_CONTENT_TYPE | FLAG_FIELD | FLAG_MEMBER, FLAG_VALUE])
-        {
+        for flag in [FLAG_CONTENT_TYPE | FLAG_FIELD | FLAG_MEMBER, FLAG_VALUE] {
             if flags & flag != 0 {
                 let length = self.number("a value")?;
-                *text = self.take(usize::try_from(length).unwrap_or(usize::MAX), "a value")?;
+                self.take(usize::try_from(length).unwrap_or(usize::MAX), "a value")?;
             }
         }
-        Ok(SiblingHeader { name: texts[0], value: texts[1], timestamp, expires_ms, flags })
+        Ok(SiblingHeader { timestamp, expires_ms, flags })
     }
 
     pub(crate) fn sibling(&mut self, version: u8) -> Result<Sibling, CodecError> {
         let timestamp = Timestamp(self.fixed("a stamp")?);
         let flags = self.byte("a sibling's flags")?;
+        let is_positioned = flags & FLAGS_POSITIONED == FLAGS_POSITIONED;
+        let flags = if is_positioned { flags & !FLAG_CONTENT_TYPE } else { flags };
         let (typed, has_elements) = (version >= TYPED_VERSION, version >= TABLE_VERSION);
         let is_ordered = version >= ORDERED_VERSION;
         let is_known_kind = match flags & !FLAG_EXPIRES {
@@ -160,7 +154,10 @@ impl<'a> Reader<'a> {
                 Payload::Scored { name, score }
             }
             _ if flags & FLAG_LIST != 0 => Payload::List {
-                items: self.value("a list")?,
+                items: match is_positioned {
+                    true => ListItems::read_positioned(self)?,
+                    false => ListItems::Packed(self.value("a list")?),
+                },
                 keeps_ttl: flags & FLAG_KEEP_TTL != 0,
             },
             _ if flags & FLAG_TTL != 0 => Payload::Ttl,

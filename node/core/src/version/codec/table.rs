@@ -35,45 +35,6 @@ const ROW_MIN_BYTES: usize = 12;
 const SIBLING_MIN_BYTES: usize = 11;
 const RUN_MIN_BYTES: usize = 4;
 
-#[derive(Clone, Copy)]
-pub(crate) struct EncodedSibling<'a> {
-    pub dot: Dot,
-    /// The input from the sibling's first byte onwards, including all that follows the sibling.
-    pub bytes: &'a [u8],
-}
-
-/// Consecutive siblings of one actor, still encoded.
-pub(crate) struct EncodedSpan<'a> {
-    pub first: EncodedSibling<'a>,
-    pub siblings: u64,
-    pub length: usize,
-}
-
-/// The fields and members that an [excerpt](crate::version::excerpt) has left encoded.
-#[derive(Default)]
-pub struct OmittedElements<'a>(pub(crate) Vec<EncodedSpan<'a>>);
-
-impl EncodedSpan<'_> {
-    fn put(&self, out: &mut Vec<u8>, index: u64) -> Result<(), CodecError> {
-        let bytes = &self.first.bytes[..self.length];
-        if Reader::new(bytes).number("an actor index")? == index {
-            out.extend_from_slice(bytes);
-            return Ok(());
-        }
-        // A new actor was inserted before this one in the table, so the indexes must be rewritten.
-        let mut reader = Reader::new(bytes);
-        for _ in 0..self.siblings {
-            reader.number("an actor index")?;
-            let rest = reader.rest();
-            reader.number("a count")?;
-            reader.skip_sibling()?;
-            put_number(out, index);
-            out.extend_from_slice(&rest[..rest.len() - reader.rest().len()]);
-        }
-        Ok(())
-    }
-}
-
 /// Appends a context, and returns its actor table.
 pub(crate) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
     let after_gaps = context.runs().map(|(first, _)| (first.actor, 0));
@@ -100,28 +61,13 @@ pub(crate) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
 }
 
 /// Appends the part of a sibling set that follows the version byte.
-pub(crate) fn put_set(
-    out: &mut Vec<u8>,
-    set: &SiblingSet,
-    version: u8,
-    OmittedElements(spans): &OmittedElements<'_>,
-) {
+pub(crate) fn put_set(out: &mut Vec<u8>, set: &SiblingSet, version: u8) {
     let timeline = Some(set.timeline()).filter(|_| version >= TIMELINE_VERSION);
     timeline.inspect(|timeline| timeline.put_head(out));
     let actors = put_rows(out, set.context());
     let mut index_of = actor_indexes(&actors);
-    put_number(
-        out,
-        set.siblings().len() as u64 + spans.iter().map(|span| span.siblings).sum::<u64>(),
-    );
-    let mut spans = spans.iter().peekable();
-    for next in set.siblings().iter().map(Some).chain([None]) {
-        while let Some(span) =
-            spans.next_if(|span| next.is_none_or(|(dot, _)| span.first.dot < *dot))
-        {
-            span.put(out, index_of(&span.first.dot)).expect("these bytes were read before");
-        }
-        let Some((dot, sibling)) = next else { break };
+    put_number(out, set.siblings().len() as u64);
+    for (dot, sibling) in set.siblings() {
         put_number(out, index_of(dot));
         put_number(out, dot.count);
         put_sibling(out, sibling);
@@ -137,7 +83,7 @@ pub(crate) fn put_set(
     timeline.inspect(|timeline| timeline.put_tail(out, &actors));
 }
 
-fn put_counter(out: &mut Vec<u8>, Counter { field, is_score, down, folded }: &Counter) {
+pub(crate) fn put_counter(out: &mut Vec<u8>, Counter { field, is_score, down, folded }: &Counter) {
     let flag = |is_set, bit| if is_set { bit } else { 0 };
     let target = flag(field.is_some(), FLAG_FIELD) | flag(*is_score, FLAG_SCORE);
     out.push(target | flag(*down, FLAG_DOWN) | flag(folded.is_some(), FLAG_FOLDED));
@@ -168,11 +114,7 @@ fn actor_indexes(actors: &[Actor]) -> impl FnMut(&Dot) -> u64 + '_ {
 }
 
 /// Reads the part of a sibling set that follows the version byte, up to the end of the input.
-pub(crate) fn read_set<'a>(
-    reader: &mut Reader<'a>,
-    version: u8,
-    mut omit: impl FnMut(EncodedSibling<'a>, &mut Reader<'a>) -> bool,
-) -> Result<SiblingSet, CodecError> {
+pub(crate) fn read_set(reader: &mut Reader<'_>, version: u8) -> Result<SiblingSet, CodecError> {
     let has_timeline = version >= TIMELINE_VERSION;
     let mut timeline =
         if has_timeline { Timeline::read_head(reader)? } else { Timeline::default() };
@@ -180,12 +122,7 @@ pub(crate) fn read_set<'a>(
     let count = reader.count("siblings", SIBLING_MIN_BYTES)?;
     let mut siblings = bounded_vec(count);
     for _ in 0..count {
-        let (bytes, dot) = (reader.rest(), dot(reader, &actors)?);
-        let mut advanced = *reader;
-        if omit(EncodedSibling { dot, bytes }, &mut advanced) {
-            *reader = advanced;
-            continue;
-        }
+        let dot = dot(reader, &actors)?;
         if siblings.last().is_some_and(|(last, _)| *last >= dot) {
             return Err(CodecError::NotCanonical("siblings are not in order"));
         }
@@ -211,6 +148,20 @@ pub(crate) fn dot(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, Code
     let actor = usize::try_from(index).ok().and_then(|index| actors.get(index));
     let unknown = CodecError::NotCanonical("an actor index is out of range");
     Ok(Dot { actor: *actor.ok_or(unknown)?, count: reader.number("a count")? })
+}
+
+/// Whether an encoded set has this layout or a later one, and at least `min` rows or siblings.
+pub(crate) fn has_entries(mut reader: Reader<'_>, min: u64) -> Result<bool, CodecError> {
+    match reader.set_header()? {
+        (_, TIMELINE_VERSION..) => drop(Timeline::read_head(&mut reader)?),
+        (_, TABLE_VERSION) => {}
+        _ => return Ok(false),
+    }
+    if { reader }.number("the table of actors")? >= min {
+        return Ok(true);
+    }
+    read_rows(&mut reader)?;
+    Ok(reader.number("siblings")? >= min)
 }
 
 /// Reads a context, and returns it with its actor table.
@@ -280,7 +231,7 @@ pub(crate) fn skip_run(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot,
     Ok(first.actor.dot(last))
 }
 
-fn read_counter(reader: &mut Reader<'_>) -> Result<Counter, CodecError> {
+pub(crate) fn read_counter(reader: &mut Reader<'_>) -> Result<Counter, CodecError> {
     let flags = reader.byte("the target of increments")?;
     let field = match flags & !(FLAG_DOWN | FLAG_FOLDED) {
         0 => None,

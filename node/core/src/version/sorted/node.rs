@@ -36,6 +36,7 @@ struct Subtree<K, V, S> {
     node: Node<K, V, S>,
     /// Computed on demand, so that a series of changes pays for it once.
     summary: OnceLock<S>,
+    hash_sum: OnceLock<u128>,
 }
 
 impl<K, V, S> Child<K, V, S> {
@@ -58,12 +59,21 @@ impl<K, V, S> Child<K, V, S> {
 impl<K: Ord + Clone, V: Clone, S: Clone> Child<K, V, S> {
     fn new(node: Node<K, V, S>) -> Self {
         let (first, len) = (node.first_key().clone(), node.len());
-        Self { first, len, subtree: Arc::new(Subtree { node, summary: OnceLock::new() }) }
+        Self {
+            first,
+            len,
+            subtree: Arc::new(Subtree {
+                node,
+                summary: OnceLock::new(),
+                hash_sum: OnceLock::new(),
+            }),
+        }
     }
 
     fn change<T>(&mut self, change: impl FnOnce(&mut Node<K, V, S>) -> T) -> T {
-        let Subtree { node, summary } = Arc::make_mut(&mut self.subtree);
+        let Subtree { node, summary, hash_sum } = Arc::make_mut(&mut self.subtree);
         summary.take();
+        hash_sum.take();
         let out = change(node);
         self.len = node.len();
         if self.first != *node.first_key() {
@@ -104,6 +114,19 @@ impl<K, V, S> Node<K, V, S> {
         match self {
             Self::Leaf(entries) => entries.len(),
             Self::Branch(children) => total_len(children),
+        }
+    }
+
+    pub fn hash_sum(&self, hash: &mut impl FnMut(&K, &V) -> u128) -> u128 {
+        match self {
+            Self::Leaf(entries) => {
+                entries.iter().map(|(key, value)| hash(key, value)).fold(0, u128::wrapping_add)
+            }
+            Self::Branch(children) => children.iter().fold(0, |sum, child| {
+                sum.wrapping_add(
+                    *child.subtree.hash_sum.get_or_init(|| child.node().hash_sum(hash)),
+                )
+            }),
         }
     }
 

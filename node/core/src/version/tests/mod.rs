@@ -91,7 +91,10 @@ pub(crate) fn redis_entry_of(dot: Dot) -> Result<Sibling, Counter> {
         6 if dot.count > 5 => {
             let keeps_ttl = dot.count == 6;
             let items = [&[1][..], &name, &[value.len() as u8], &value].concat().into();
-            sibling(Payload::List { items, keeps_ttl }, (!keeps_ttl).then_some(9_000))
+            sibling(
+                Payload::List { items: ListItems::Packed(items), keeps_ttl },
+                (!keeps_ttl).then_some(9_000),
+            )
         }
         3 | 4 => sibling(Payload::Field { name, value }, None),
         5 => sibling(Payload::Member(name), None),

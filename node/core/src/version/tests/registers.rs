@@ -23,7 +23,7 @@ fn any_register() -> impl Strategy<Value = Register> {
             ballot,
             last: actor(7).dot(count),
             receipts: receipts.into_iter().collect(),
-            open: open.map(|set| set.encode().into()),
+            open: open.map(Into::into),
         })
 }
 
@@ -102,16 +102,6 @@ proptest! {
     }
 
     #[test]
-    fn excerpt_merges_like_the_full_set(set in any_registered(), delta in any_registered()) {
-        let delta = delta.in_incarnation(set.incarnation());
-        let (stored, merged) = (Record::from_set(set.clone()).encode(), set.merge(&delta));
-        let (mut excerpt, omitted) = Record::excerpt(&stored, delta.context()).unwrap();
-        prop_assert_eq!(excerpt.set.register(), set.register());
-        prop_assert_eq!(excerpt.set.merge_in(&delta), merged != set);
-        prop_assert_eq!(excerpt.encode_with(&omitted), Record::from_set(merged).encode());
-    }
-
-    #[test]
     fn pruning_keeps_the_register_and_skips_open_proposals(register in any_register()) {
         let row = [actor(0).dot(1)];
         let set = SiblingSet::from_parts(row.into_iter().collect(), SortedMap::new()).unwrap();
@@ -121,7 +111,7 @@ proptest! {
     }
 }
 
-fn register(rounds: impl IntoIterator<Item = u64>, open: Option<Bytes>) -> SiblingSet {
+fn register(rounds: impl IntoIterator<Item = u64>, open: Option<SiblingSet>) -> SiblingSet {
     let ballot = |round| Ballot { version: 1, round, proposer: 0x0b };
     let (last, receipts) = (actor(1).dot(2), rounds.into_iter().map(ballot).collect());
     SiblingSet::new().with_register(Some(Register {
@@ -129,7 +119,7 @@ fn register(rounds: impl IntoIterator<Item = u64>, open: Option<Bytes>) -> Sibli
         last,
         receipts,
         clock_us: None,
-        open,
+        open: open.map(Into::into),
     }))
 }
 
@@ -143,7 +133,7 @@ fn register_layout_is_frozen() {
         &[1, 4, 1, 0, 0, 0],                      // the proposal: an empty sibling set
         &[1, 0, 0, 0],                            // the key's sibling set, also empty
     ];
-    assert_eq!(register([7], Some(SiblingSet::new().encode().into())).encode(), expected.concat());
+    assert_eq!(register([7], Some(SiblingSet::new())).encode(), expected.concat());
 }
 
 #[test]

@@ -53,5 +53,6 @@ pub fn collect(
     page.atomic(&shared.coordination);
     page.notifications(&shared.http_stats, &shared.redis_stats, &shared.coordination);
     page.store(&replica.store().stats());
+    page.collections(replica.store().decoded_stats(), &replica.collections);
     page
 }

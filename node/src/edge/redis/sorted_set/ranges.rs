@@ -4,7 +4,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use kvasir_core::redis::sorted_set::{MemberFilter, Selection, SortedSetOp};
-use kvasir_core::redis::{IndexRange, KeyOp, Output, Score};
+use kvasir_core::redis::{IndexRange, KeyOp, Output, RedisType, Score};
 
 use crate::edge::redis::codec::RedisReply;
 use crate::edge::redis::collection::{multi_pop_reply, parse_multi_pop, parse_pop_count, scan};
@@ -200,6 +200,5 @@ pub fn zmpop(args: &[Bytes], _: u64) -> Parsed {
 }
 
 pub fn zscan(args: &[Bytes], _: u64) -> Parsed {
-    let read = SortedSetOp::Range(Selection::matching(MemberFilter::All));
-    scan(args, KeyOp::SortedSet(read.into()))
+    scan(args, RedisType::SortedSet)
 }

@@ -22,6 +22,7 @@ const ROUND_PARAMS: RoundParams = RoundParams {
     now_ms: 0,
     window_ms: WINDOW_MAX_MS,
     allows_timeline: true,
+    large_bytes: None,
 };
 /// The gap between the rounds of a proposer's attempts. An acceptor persists a ceiling above the
 /// rounds that it has promised, and after a crash rejects lower rounds. A retry must exceed it.
@@ -139,7 +140,7 @@ impl Paxos {
     }
 
     fn build_attempt(&self, ballot: Ballot, promised: &[Bytes], earlier: &[Attempt]) -> Attempt {
-        let mut draft = Draft::new(ballot, promised, ROUND_PARAMS).expect("sets decode");
+        let mut draft = new_draft(ballot, promised);
         let ballots: Vec<Ballot> = earlier.iter().map(|attempt| attempt.ballot).collect();
         let response = match draft.receipt(&ballots) {
             ReceiptStatus::Included(index) if self.mutation != Mutation::NoReceipts => {
@@ -240,7 +241,7 @@ impl Model for Paxos {
         [[0, 1], [0, 2], [1, 2]].into_iter().find_map(|majority| {
             let promised =
                 majority.map(|acceptor_index| state.acceptors[acceptor_index].set.clone());
-            let found = value(&Draft::new(ballot, &promised, ROUND_PARAMS).expect("sets decode"));
+            let found = value(&new_draft(ballot, &promised));
             let has_duplicate = found.len() > 2 || found.len() == 2 && found[0] == found[1];
             let lost_chosen = attempts()
                 .any(|attempt| attempt.is_chosen() && !found.starts_with(&attempt.response));
@@ -271,4 +272,9 @@ fn paxos_fails_without_votes_ceilings_or_receipts() {
     for mutation in [Mutation::AcceptBelowPromise, Mutation::NoCeiling, Mutation::NoReceipts] {
         assert!(!explore([2, 1], mutation).holds(), "{mutation:?}");
     }
+}
+
+fn new_draft(ballot: Ballot, promised: &[Bytes]) -> Draft {
+    let promised = Vec::from_iter(promised.iter().map(super::replica::decode));
+    Draft::new(ballot, &promised, Default::default(), ROUND_PARAMS)
 }

@@ -184,15 +184,21 @@ impl World<'_> {
             if self.has_mutation(Mutation::RankWithoutWindow) { u64::MAX } else { WINDOW_MAX_MS };
         let keeps_siblings = self.family.keeps_siblings;
         let allows_timeline = !keeps_siblings && !self.has_mutation(Mutation::NoTimeline);
-        let params =
-            RoundParams { incarnation: 0, keeps_siblings, now_ms, window_ms, allows_timeline };
-        let mut promised = promised.to_vec();
+        // Nodes differ in this, as during an upgrade, so keys are marked at any point of a history.
+        let large_bytes = task.batch.ballot.proposer.is_multiple_of(2).then_some(0);
+        let params = RoundParams {
+            incarnation: 0,
+            keeps_siblings,
+            now_ms,
+            window_ms,
+            allows_timeline,
+            large_bytes,
+        };
+        let mut promised = Vec::from_iter(promised.iter().map(decode));
         if self.has_mutation(Mutation::IgnoreOpenProposal) {
-            promised
-                .iter_mut()
-                .for_each(|set| *set = without_proposal(&decode(set)).encode().into());
+            promised.iter_mut().for_each(|set| *set = without_proposal(set));
         }
-        Draft::new(task.batch.ballot, &promised, params).expect("sets decode")
+        Draft::new(task.batch.ballot, &promised, Default::default(), params)
     }
 }
 
@@ -239,7 +245,7 @@ impl World<'_> {
         let siblings = siblings.collect();
         let set = SiblingSet::from_parts(context, siblings).expect("every dot is covered");
         let register = task.to_store.register().cloned().expect("a proposal has a register");
-        let open = Register { open: Some(set.encode().into()), ..register.clone() };
+        let open = Register { open: Some(set.clone().into()), ..register.clone() };
         task.batch.proposal = SiblingSet::new().with_register(Some(open));
         task.to_store = set.with_register(Some(register));
     }
@@ -250,7 +256,7 @@ fn without_proposal(set: &SiblingSet) -> SiblingSet {
     let mut register = set.register().cloned();
     if let Some(Register { ballot, receipts, open: open @ Some(_), .. }) = &mut register {
         receipts.retain(|receipt| receipt != ballot);
-        *open = Some(SiblingSet::new().encode().into());
+        *open = Some(SiblingSet::new().into());
     }
     set.clone().with_register(register)
 }

@@ -125,7 +125,7 @@ impl World<'_> {
         if let Some(set) =
             register.open.as_ref().filter(|_| self.has_mutation(Mutation::VisibleAtAccept))
         {
-            self.merge(node, &decode(set));
+            self.merge(node, set);
         }
         if !self.has_mutation(Mutation::AcceptUnsynced) {
             self.nodes[node].sync();

@@ -156,8 +156,14 @@ impl Replica {
                 now_ms,
                 window_ms,
                 allows_timeline,
+                large_bytes: None,
             };
-            let mut draft = Draft::new(ballot, &[self.record.set.encode().into()], params).unwrap();
+            let mut draft = Draft::new(
+                ballot,
+                std::slice::from_ref(&self.record.set),
+                Default::default(),
+                params,
+            );
             draft.update(|key| key.apply(&step));
             return self.record.set.merge_in(&draft.propose().committed());
         }

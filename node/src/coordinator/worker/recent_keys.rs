@@ -1,4 +1,4 @@
-//! The keys whose lease this node recently had to wait for.
+//! Remembers for a second the keys on which something was noticed.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,16 +10,16 @@ const MEMORY: Duration = Duration::from_secs(1);
 
 type Slots = [Option<(u64, Instant)>; SLOTS];
 
-/// A direct-mapped table of key hashes. A forgotten key costs another coordinator one Paxos round.
-pub struct ContendedKeys(Mutex<Box<Slots>>);
+/// A direct-mapped table of key hashes. Forgetting a key early must cost no more than time.
+pub struct RecentKeys(Mutex<Box<Slots>>);
 
-impl Default for ContendedKeys {
+impl Default for RecentKeys {
     fn default() -> Self {
         Self(Mutex::new(Box::new([None; SLOTS])))
     }
 }
 
-impl ContendedKeys {
+impl RecentKeys {
     fn lock(&self) -> MutexGuard<'_, Box<Slots>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,0 +1,156 @@
+//! Large collections cost as much as their changes, and stay whole through faults.
+
+use std::collections::BTreeSet;
+
+use futures_util::future::join_all;
+use kvasir::planted::Planted;
+use kvasir_storage::disk::memory::Crash;
+use kvasir_tests::sim::{NetworkConditions, run};
+
+use crate::database::{Database, sleep_secs};
+
+const ELEMENTS: usize = 4_000;
+const WHOLE: &str = "kvasir_collection_whole_transfers_total";
+const LOADS: &str = "kvasir_collection_cache_loads_total";
+
+async fn cluster(hosts: usize, settings: &[&str]) -> Database {
+    let settings = [settings, &["repair.enabled=false"]].concat();
+    Database::new(1, (hosts, hosts), &settings, Planted::default()).await
+}
+
+/// Sends `command` with `element` for each number, which takes the place of `#`.
+async fn fill(database: &Database, command: &str, element: &str, numbers: std::ops::Range<usize>) {
+    let elements = numbers.map(|number| element.replace('#', &format!("{number:09}")));
+    let reply =
+        database.command(0, &format!("{command} {}", Vec::from_iter(elements).join(" "))).await;
+    assert!(!reply.starts_with('-'), "{reply}");
+}
+
+async fn total(database: &Database, metric: &str) -> f64 {
+    join_all((0..database.servers().len()).map(|host| database.metric(host, metric)))
+        .await
+        .iter()
+        .sum()
+}
+
+#[test]
+fn concurrent_commands_on_all_nodes_send_and_log_only_changes() {
+    run(async {
+        let database = &cluster(5, &[]).await;
+        for (command, element) in [("HSET h", "# v"), ("ZADD z", "1 #"), ("RPUSH l", "#")] {
+            fill(database, command, element, 0..ELEMENTS).await;
+        }
+        sleep_secs(1).await;
+        database.network_faults.set(NetworkConditions { delay_ms: 3, ..Default::default() });
+        let metrics = [WHOLE, LOADS, "kvasir_storage_log_written_bytes_total"];
+        let read = async || join_all(metrics.map(|metric| total(database, metric))).await;
+        let commands = [
+            "HSET h # w",
+            "HGET h #",
+            "EXPIRE h 99#",
+            "HSETNX h n# 1",
+            "ZINCRBY z 1 #",
+            "ZRANK z #",
+            "ZPOPMIN z",
+            "EXPIRE z 99#",
+            "LPUSH l #",
+            "RPOP l",
+            "LLEN l",
+            "EXPIRE l 99#",
+        ];
+        let client = async |host, command: &str| {
+            for number in 0..10 {
+                let reply =
+                    database.command(host, &command.replace('#', &number.to_string())).await;
+                assert!(!reply.starts_with('-'), "{command}: {reply}");
+            }
+        };
+        let before = read().await;
+        join_all((0..5).flat_map(|host| commands.map(|command| client(host, command)))).await;
+        let after = read().await;
+        let [whole, loads, logged] = [0, 1, 2].map(|at| after[at] - before[at]);
+        assert!(whole <= 3.0 && loads <= 9.0, "{whole} whole transfers, {loads} loads");
+        assert!(logged < 450.0 * 4_096.0, "{logged} bytes logged");
+        assert_eq!(database.command(3, "HLEN h").await, (ELEMENTS + 20).to_string());
+        assert_eq!(database.command(4, "LLEN l").await, ELEMENTS.to_string());
+    });
+}
+
+#[test]
+fn lagging_owner_is_sent_changes_or_a_few_whole_records() {
+    for (missed, whole_max) in [(20, 0.0), (ELEMENTS, 8.0)] {
+        run(async {
+            let mut database = cluster(3, &[]).await;
+            fill(&database, "SADD s", "#", 0..ELEMENTS).await;
+            sleep_secs(1).await;
+            database.crash(2, Crash::DropAll).await;
+            fill(&database, "SADD s", "#", ELEMENTS..ELEMENTS + missed).await;
+            database.start(2);
+            database.wait_until_ready(2).await;
+            let (before, length) = (total(&database, WHOLE).await, (ELEMENTS + missed).to_string());
+            let replies =
+                join_all((0..60).map(|client| database.command(client % 3, "SCARD s"))).await;
+            assert_eq!(replies, vec![length; 60]);
+            sleep_secs(20).await;
+            let whole = total(&database, WHOLE).await - before;
+            assert!(whole <= whole_max, "{whole} whole transfers after {missed} missed");
+        });
+    }
+}
+
+#[test]
+fn scan_goes_on_through_any_node_while_the_key_changes() {
+    run(async {
+        let database = cluster(5, &[]).await;
+        for (add, element, scan) in
+            [("HSET h", "# 1", "HSCAN h"), ("SADD s", "#", "SSCAN s"), ("ZADD z", "1 #", "ZSCAN z")]
+        {
+            fill(&database, add, element, 0..1_000).await;
+            let (mut cursor, mut seen, mut pages) = ("0".to_owned(), BTreeSet::new(), 0);
+            while pages == 0 || cursor != "0" {
+                let reply = database.command(pages % 5, &format!("{scan} {cursor} COUNT 50")).await;
+                let (next, page) = reply.split_once(' ').expect("a page");
+                assert!(
+                    page.split(' ')
+                        .filter(|word| *word != "1")
+                        .all(|name| seen.insert(name.to_owned()))
+                );
+                (cursor, pages) = (next.to_owned(), pages + 1);
+                fill(&database, add, element, 990 + pages..1_000 + pages).await;
+            }
+            assert!(pages >= 20 && (0..1_000).all(|number| seen.contains(&format!("{number:09}"))));
+        }
+    });
+}
+
+#[test]
+fn pipeline_over_more_keys_than_the_cache_holds_is_served() {
+    run(async {
+        let database = cluster(5, &["redis.collection_cache_bytes=1MiB"]).await;
+        for key in 0..60 {
+            fill(&database, &format!("HSET h{key}"), "# v", 0..1_000).await;
+        }
+        for (command, reply) in [
+            ("HSET h# a 1", "1"),
+            ("HSETNX h# b 1", "1"),
+            ("EXPIRE h# 99", "1"),
+            ("HLEN h#", "1002"),
+        ] {
+            assert_eq!(database.for_each_number(1, 60, command).await, vec![reply; 60]);
+        }
+        assert!(total(&database, "kvasir_collection_cache_bytes").await <= f64::from(5 << 20));
+        assert!(total(&database, "kvasir_collection_cache_evictions_total").await > 300.0);
+    });
+}
+
+#[test]
+fn increments_count_towards_the_limit() {
+    run(async {
+        let database = cluster(3, &["redis.collection_max_bytes=8KiB"]).await;
+        for host in 0..3 {
+            database.for_each_number(host, 150, "ZINCRBY z 1 m#").await;
+        }
+        assert!(database.command(0, "ZADD z 1 new").await.contains("redis.collection_max_bytes"));
+        assert_eq!(database.command(0, "ZINCRBY z 1 m0").await, "4");
+    });
+}
