@@ -62,7 +62,7 @@ pub async fn step<E>(
         let counts =
             coordinator.usage(UsageQuery::Buckets(vec![bucket.clone()]), short_deadline()).await?;
         let usage = counts.buckets.get(bucket).copied().unwrap_or_default();
-        let is_small = counts.complete && usage.records <= PAGE_KEYS as u64;
+        let is_small = counts.complete && usage.is_quick_to_list(PAGE_KEYS);
         if !is_small && coordinator.fence(name, 0, short_deadline()).await.is_some() {
             check_timely().map_err(RequestError::from)?;
             let epoch = record_clear(deadline).await.map_err(ClearError::Document)?;

@@ -51,6 +51,7 @@ fn concurrent_commands_on_all_nodes_send_and_log_only_changes() {
             "HSETNX h n# 1",
             "ZINCRBY z 1 #",
             "ZRANK z #",
+            "ZRANDMEMBER z -#",
             "ZPOPMIN z",
             "EXPIRE z 99#",
             "LPUSH l #",
@@ -152,5 +153,24 @@ fn increments_count_towards_the_limit() {
         }
         assert!(database.command(0, "ZADD z 1 new").await.contains("redis.collection_max_bytes"));
         assert_eq!(database.command(0, "ZINCRBY z 1 m0").await, "4");
+        for host in 0..3 {
+            database.for_each_number(host, 150, "HINCRBY h m# 1").await;
+        }
+        assert_eq!(database.command(0, "HINCRBYFLOAT h m0 1000000000.5").await, "1000000003.5");
+    });
+}
+
+#[test]
+fn database_of_few_but_large_keys_is_cleared_without_listing_them() {
+    run(async {
+        let database = cluster(3, &[]).await;
+        fill(&database, "SADD s", &"#".repeat(500), 0..1_000).await;
+        let epoch = async || database.metric(0, "kvasir_ring_epoch").await;
+        sleep_secs(1).await;
+        let before = epoch().await;
+        for (command, reply) in [("DBSIZE", "1"), ("FLUSHDB", "OK"), ("SCARD s", "0")] {
+            assert_eq!(database.command(0, command).await, reply);
+        }
+        assert!(epoch().await > before, "the clear is in the cluster document");
     });
 }

@@ -86,6 +86,12 @@ pub enum KeyOp {
         cursor: u64,
         count: u64,
     },
+    /// Returns up to `count` distinct elements, picked by `seed`. Since feature level 9.
+    Sample {
+        kind: RedisType,
+        count: u64,
+        seed: u64,
+    },
 }
 
 /// A Lua script on one key.

@@ -103,7 +103,10 @@ impl Elements {
                 (cell, change)
             }
         };
-        run.check_growth(self.bytes(), self.growth(name, cell.bytes()))?;
+        // Earlier increments must not keep an existing number from gaining a digit.
+        let overhead_bytes = if self.get(name).is_some() { 0 } else { run.overhead_bytes };
+        Execution { overhead_bytes, ..*run }
+            .check_growth(self.bytes(), self.growth(name, cell.bytes()))?;
         self.store(name, cell, change);
         Ok(())
     }

@@ -262,6 +262,9 @@ impl RedisKey {
                     _ => hash::get(all, names.as_deref()),
                 })
             }),
+            KeyOp::Sample { kind, count, seed } => {
+                self.on_elements(*kind, |all| Ok(scan::sample(all, *count, *seed)))
+            }
             KeyOp::Scan { kind, cursor, count } => {
                 self.on_elements(*kind, |all| Ok(scan::scan(all, *cursor, *count)))
             }

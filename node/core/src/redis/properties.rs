@@ -8,6 +8,7 @@ use std::slice::from_ref;
 use bytes::Bytes;
 
 use super::command::{Condition, Expiry, KeyCommand, KeyOp};
+use super::execution::element_size;
 use super::index_range::IndexRange;
 use super::list::ListOp;
 use super::scan::SINGLE_PAGE_MAX;
@@ -112,6 +113,7 @@ impl KeyCommand {
             KeyOp::Get | KeyOp::GetTtl | KeyOp::GetSize => read(Merging, Lookup, NOTHING),
             KeyOp::GetElements(_, Some(names)) => read(Merging, Lookup, Names(names)),
             KeyOp::GetElements(_, None) => read(Merging, Range(IndexRange::ALL), NOTHING),
+            KeyOp::Sample { count, .. } => read(Merging, Range(IndexRange::first(*count)), NOTHING),
             KeyOp::Scan { count, .. } => {
                 read(Merging, Range(IndexRange::first(SINGLE_PAGE_MAX.max(*count))), NOTHING)
             }
@@ -230,6 +232,15 @@ impl<'a> Arguments<'a> {
             Names(all) | Values(all) => all.len(),
             Fields(all) => all.len(),
             Scored(all) => all.len(),
+        }
+    }
+
+    /// Returns the size of a collection of these elements, as its limit counts it.
+    pub fn collection_bytes(self) -> usize {
+        match self {
+            Names(all) | Values(all) => all.iter().map(|one| element_size(one, 0)).sum(),
+            Fields(all) => all.iter().map(|(name, value)| element_size(name, value.len())).sum(),
+            Scored(all) => all.iter().map(|(name, _)| element_size(name, Score::BYTES)).sum(),
         }
     }
 

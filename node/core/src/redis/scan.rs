@@ -1,12 +1,14 @@
-//! Pages of a hash, set or sorted set.
+//! Pages and samples of a hash, set or sorted set.
 //!
 //! A scan goes by the hash of the name, and its cursor is the next hash. It therefore needs no state
 //! on any node, and returns each element that exists throughout exactly once.
 
 use bytes::Bytes;
+use rand::SeedableRng;
+use rand::rngs::SmallRng;
+use rand::seq::index;
 
 use super::elements::Elements;
-use super::index_range::IndexRange;
 use super::resolve::RedisType;
 use super::result::Output;
 
@@ -15,7 +17,7 @@ pub(super) const SINGLE_PAGE_MAX: u64 = 512;
 
 pub(super) fn scan(all: &Elements, cursor: u64, count: u64) -> Output {
     if cursor == 0 && all.len() as u64 <= count.max(SINGLE_PAGE_MAX) {
-        return Output::Page(0, by_rank(all, IndexRange::ALL).into());
+        return Output::Page(0, in_order(all).into());
     }
     let order = all.by_hash();
     let start = order.partition_point(|(hash, _)| *hash < cursor);
@@ -27,15 +29,26 @@ pub(super) fn scan(all: &Elements, cursor: u64, count: u64) -> Output {
     Output::Page(next, output(all, order.slice(start..end).map(|((_, name), ())| name)).into())
 }
 
-/// Returns the elements at these ranks, by score or else by name.
-pub(super) fn by_rank(all: &Elements, ranks: IndexRange) -> Output {
-    let ranks = ranks.within(all.len());
+/// Returns all elements, by score or else by name.
+fn in_order(all: &Elements) -> Output {
+    let ranks = 0..all.len();
     match all.kind {
         RedisType::SortedSet => {
             output(all, all.by_score().slice(ranks).map(|((_, name), ())| name))
         }
         _ => output(all, ranks.filter_map(|rank| all.name_at(rank))),
     }
+}
+
+pub(super) fn sample(all: &Elements, count: u64, seed: u64) -> Output {
+    output(all, random_names(all, count, seed))
+}
+
+/// Picks up to `count` distinct names, deterministically from `seed`.
+pub(super) fn random_names(all: &Elements, count: u64, seed: u64) -> impl Iterator<Item = &Bytes> {
+    let count = count.min(all.len() as u64) as usize;
+    let ranks = index::sample(&mut SmallRng::seed_from_u64(seed), all.len(), count);
+    ranks.into_iter().filter_map(|rank| all.name_at(rank))
 }
 
 fn output<'a>(all: &Elements, names: impl Iterator<Item = &'a Bytes>) -> Output {

@@ -1,13 +1,11 @@
 //! Sets. An add survives a concurrent remove.
 
 use bytes::Bytes;
-use rand::SeedableRng;
-use rand::rngs::SmallRng;
-use rand::seq::index::sample;
 
 use super::elements::Elements;
 use super::execution::Execution;
 use super::result::{CommandError, Output};
+use super::scan::random_names;
 
 pub(super) fn get(set: &Elements, names: Option<&[Bytes]>) -> Output {
     match names {
@@ -29,9 +27,7 @@ pub(super) fn add(
 
 /// Removes up to `count` members, picked deterministically from `seed`.
 pub(super) fn pop(set: &mut Elements, count: u64, seed: u64) -> Output {
-    let count = set.len().min(usize::try_from(count).unwrap_or(usize::MAX));
-    let ranks = sample(&mut SmallRng::seed_from_u64(seed), set.len(), count);
-    let names = Vec::from_iter(ranks.into_iter().filter_map(|rank| set.name_at(rank).cloned()));
+    let names = Vec::from_iter(random_names(set, count, seed).cloned());
     set.remove(&names);
     Output::Members(names)
 }

@@ -19,6 +19,16 @@ pub struct BucketUsage {
     pub bytes: u64,
 }
 
+/// A listing decodes every element of every collection, so it is quick only up to this size.
+const QUICK_LISTING_MAX_BYTES: u64 = 4 << 20;
+
+impl BucketUsage {
+    /// Whether one page of `page_keys` lists the whole bucket, and takes little time.
+    pub fn is_quick_to_list(&self, page_keys: usize) -> bool {
+        self.records <= page_keys as u64 && self.bytes <= QUICK_LISTING_MAX_BYTES
+    }
+}
+
 impl std::ops::AddAssign for BucketUsage {
     fn add_assign(&mut self, other: Self) {
         self.keys = self.keys.saturating_add(other.keys);

@@ -278,6 +278,15 @@ impl SiblingSet {
         let before = self.siblings.len();
         self.remove_superseded(other);
         let mut changed = self.siblings.len() < before;
+        // A collection that replaces another is adopted as a tree, not sibling by sibling.
+        if self.siblings.is_small()
+            && !other.siblings.is_small()
+            && !other.siblings.keys().any(|dot| self.context.covers(dot))
+        {
+            let own = std::mem::replace(&mut self.siblings, other.siblings.clone());
+            own.iter().for_each(|(dot, sibling)| _ = self.siblings.insert(*dot, sibling.clone()));
+            return true;
+        }
         let known = if self.siblings.resembles(&other.siblings) {
             self.siblings.clone()
         } else {

@@ -215,9 +215,14 @@ impl<K: Ord + Clone, V: Clone, S: Clone> SortedMap<K, V, S> {
 
     /// The keys must all be present, and distinct.
     pub(crate) fn remove_all(&mut self, keys: &[K]) {
-        match keys.len() == self.len() {
-            true => *self = Self::new(),
-            false => keys.iter().for_each(|key| _ = self.remove(key)),
+        if keys.len() == self.len() {
+            *self = Self::new();
+        } else if keys.len() > self.len() / 2 && keys.is_sorted() {
+            let mut keys = keys.iter().peekable();
+            let kept = self.iter().filter(|(key, _)| keys.next_if_eq(key).is_none());
+            *self = kept.map(|(key, value)| (key.clone(), value.clone())).collect();
+        } else {
+            keys.iter().for_each(|key| _ = self.remove(key));
         }
     }
 

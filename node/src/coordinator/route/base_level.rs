@@ -16,7 +16,9 @@ pub(super) fn convert_request(mut request: KeyRequest, now_ms: u64) -> KeyReques
                     let all = SortedSetOp::Range(Selection::matching(MemberFilter::All));
                     command.op = KeyOp::SortedSet(all.into());
                 }
-                KeyOp::Scan { kind, .. } => command.op = KeyOp::GetElements(*kind, None),
+                KeyOp::Scan { kind, .. } | KeyOp::Sample { kind, .. } => {
+                    command.op = KeyOp::GetElements(*kind, None)
+                }
                 op => op.fix_deadline(now_ms),
             }
         }

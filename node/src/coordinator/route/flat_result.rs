@@ -109,7 +109,7 @@ impl FlatResult {
             KeyOp::Scan { kind, .. } => {
                 Output::Page(count, self.take_output(&KeyOp::GetElements(*kind, None))?.into())
             }
-            KeyOp::GetElements(kind, None) => match kind {
+            KeyOp::GetElements(kind, None) | KeyOp::Sample { kind, .. } => match kind {
                 RedisType::Set => Output::Members(self.take_all(name)?),
                 RedisType::SortedSet => Output::Scored(self.take_all(scored)?),
                 _ => Output::Fields(self.take_all(|name, value| Some((name, value?)))?),

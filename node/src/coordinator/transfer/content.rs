@@ -4,10 +4,8 @@ use bytes::Bytes;
 use kvasir_core::redis::list::{ListEnd, ListOp};
 use kvasir_core::redis::sorted_set::{AddCondition, SortedSetOp};
 use kvasir_core::redis::{
-    CommandError, Expiry, IndexRange, KeyCommand, KeyLimits, KeyOp, OpResult, Output, RedisKey,
-    RedisType,
+    CommandError, Expiry, IndexRange, KeyCommand, KeyLimits, KeyOp, OpResult, Output, RedisType,
 };
-use kvasir_core::version::SiblingSet;
 
 use crate::coordinator::request::InlineVec;
 use crate::coordinator::request::transfer::TransferError;
@@ -69,14 +67,16 @@ impl KeyContent {
 
     /// Rejects content above the write limits, which merges or earlier, higher limits can produce.
     pub fn check_limits(&self, limits: KeyLimits) -> Result<(), TransferError> {
-        let mut empty = RedisKey::from_set(&SiblingSet::new(), 0).with_limits(limits);
-        let result = empty.apply(&KeyCommand::from(self.write.clone()));
-        match (result.error(), &self.write) {
-            (Some(error), _) => Err(TransferError::TooLarge(error)),
-            (_, KeyOp::Set(value, _)) if value.len() > limits.value_max_bytes => {
-                Err(TransferError::TooLarge(CommandError::ValueTooLarge))
+        let (fits, error) = match &self.write {
+            KeyOp::Set(value, _) => {
+                (value.len() <= limits.value_max_bytes, CommandError::ValueTooLarge)
             }
-            _ => Ok(()),
-        }
+            write => {
+                let bytes =
+                    KeyCommand::from(write.clone()).properties().arguments.collection_bytes();
+                (bytes <= limits.collection_max_bytes, CommandError::CollectionTooLarge)
+            }
+        };
+        fits.then_some(()).ok_or(TransferError::TooLarge(error))
     }
 }

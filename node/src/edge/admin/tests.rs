@@ -554,10 +554,11 @@ fn metrics() -> MetricsPage {
         call_bytes: 1 << 28,
         work: [2_048, 8_192, 1_024, 1_024, 1_024],
         descriptors: 65_536,
-        memory: [("engine", 1 << 20); 9],
+        memory: [("engine", 1 << 20); 10],
     };
     page.pressure(&Default::default(), &bounds);
     page.peers(&PeerStats::default());
+    page.collections(Default::default(), &crate::replica::Collections::new(0, 0));
     page.tls(Some(&crate::tls::Report::new(Default::default(), &Default::default())));
     let document = Document { epoch: 3, ..fixtures::cluster(3, 3) };
     page.ring(NODE, Some(&document), &PartitionHealth::default());

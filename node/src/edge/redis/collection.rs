@@ -6,6 +6,7 @@ use bytes::Bytes;
 use kvasir_core::redis::{KeyOp, Output, RedisType};
 use kvasir_script::format_double;
 use rand::rngs::SmallRng;
+use rand::seq::SliceRandom;
 use rand::{RngExt, SeedableRng};
 
 use super::codec::RedisReply;
@@ -52,23 +53,24 @@ pub(super) fn seed(now_ms: u64) -> u64 {
     drawn ^ now_ms.rotate_left(32)
 }
 
-/// Picks up to `count` distinct random elements. A negative `count` allows repeats.
-fn pick<T: Clone>(mut all: Vec<T>, count: i64, seed: u64) -> Vec<T> {
-    let (mut rng, wanted) = (SmallRng::seed_from_u64(seed), count.unsigned_abs() as usize);
-    if all.is_empty() {
-        return Vec::new();
+/// Picks from a collection of this `length`, given a random sample of at least as many elements as
+/// are needed. A negative `count` allows repeats.
+fn pick<T: Clone>(mut sample: Vec<T>, length: usize, count: i64, seed: u64) -> Vec<T> {
+    let (mut rng, wanted) = (SmallRng::seed_from_u64(!seed), count.unsigned_abs() as usize);
+    // At feature level 8, an owner returns all elements in order.
+    sample.shuffle(&mut rng);
+    if count >= 0 || sample.is_empty() {
+        sample.truncate(wanted);
+        return sample;
     }
-    if count < 0 {
-        let pick = |_| all[rng.random_range(0..all.len())].clone();
-        return (0..wanted).map(pick).collect();
-    }
-    let wanted = wanted.min(all.len());
-    for index in 0..wanted {
-        let other = rng.random_range(index..all.len());
-        all.swap(index, other);
-    }
-    all.truncate(wanted);
-    all
+    // A draw hits an element that was picked before, or else any new one.
+    let mut picked = 0;
+    let draw = |_| {
+        let index = rng.random_range(0..length.max(sample.len())).min(picked);
+        picked = picked.max(index + 1);
+        sample.get(index).cloned()
+    };
+    (0..wanted).filter_map(draw).collect()
 }
 
 fn parse_pick_count(text: &Bytes) -> Result<i64, RedisReply> {
@@ -140,11 +142,13 @@ pub(super) fn plan_random(
         ([word], Some(option)) if word.eq_ignore_ascii_case(option) => true,
         _ => return syntax_error(),
     };
-    read_all(&args[1], kind, move |all| {
-        let picked = match (all, count.unwrap_or(1)) {
-            (Output::Fields(all), count) => Output::Fields(pick(all, count, seed)),
-            (Output::Members(all), count) => Output::Members(pick(all, count, seed)),
-            (Output::Scored(all), count) => Output::Scored(pick(all, count, seed)),
+    let op = KeyOp::Sample { kind, count: count.map_or(1, i64::unsigned_abs), seed };
+    plan_one(&args[1], op, move |result| {
+        let length = result.length as usize;
+        let picked = match (result.output, count.unwrap_or(1)) {
+            (Output::Fields(all), count) => Output::Fields(pick(all, length, count, seed)),
+            (Output::Members(all), count) => Output::Members(pick(all, length, count, seed)),
+            (Output::Scored(all), count) => Output::Scored(pick(all, length, count, seed)),
             (other, _) => other,
         };
         match output::names_or_pairs(picked, with_values) {
@@ -201,4 +205,16 @@ pub(super) fn scan(args: &[Bytes], kind: RedisType) -> Parsed {
             RedisReply::List(vec![RedisReply::Bytes(next.to_string().into()), items])
         })
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn picks_from_a_sample_repeat_as_often_as_those_from_the_whole_collection() {
+        let pairs = (0..10_000).map(|seed| pick(vec!['a', 'b'], 10, -2, seed));
+        let repeats = pairs.filter(|pair| pair[0] == pair[1]).count();
+        assert!((900..1_100).contains(&repeats), "{repeats}");
+    }
 }

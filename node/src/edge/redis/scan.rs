@@ -179,7 +179,7 @@ impl RedisPort {
         if let Some(usage) = counts
             .buckets
             .values()
-            .find(|usage| counts.complete && usage.records > PAGE_KEYS as u64)
+            .find(|usage| counts.complete && !usage.is_quick_to_list(PAGE_KEYS))
         {
             return Ok(RedisReply::Number(usage.keys as i64));
         }

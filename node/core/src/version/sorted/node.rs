@@ -5,9 +5,10 @@
 
 use std::sync::{Arc, OnceLock};
 
-/// Unit tests use narrow nodes, so that their small maps are trees of several levels.
-pub(super) const WIDTH_MAX: usize = if cfg!(test) { 4 } else { 32 };
-pub(super) const WIDTH_MIN: usize = if cfg!(test) { 2 } else { 8 };
+/// Copying nodes is the main cost of a change, so they are narrow.
+/// Unit tests use narrower ones, so that their small maps are trees of several levels.
+pub(super) const WIDTH_MAX: usize = if cfg!(test) { 4 } else { 16 };
+pub(super) const WIDTH_MIN: usize = if cfg!(test) { 2 } else { 5 };
 
 /// Facts about a run of entries that can be combined from those about its parts. The default
 /// describes no entries.
