@@ -245,14 +245,15 @@ impl<'a> PageBuilder<'a> {
         let mut position =
             next.or_else(|| ListPosition::after_hash(plan.route.partition.range().1));
         while let Some(key) = filled.next().await {
-            let (key, named, value) = key?;
+            let (mut key, named, value) = key?;
             if self.is_full() {
                 position = Some(key.position);
                 break;
             }
             self.agreed = self.agreed.min(key.agreeing_replicas);
             let (set, reread) = value.unzip();
-            if let Some(responders) = reread.flatten() {
+            if let Some((responders, set)) = reread.flatten().zip(set.as_ref()) {
+                key.shape = set.shape();
                 self.count_responders(responders);
             }
             self.add(key, named, set);
@@ -273,8 +274,7 @@ impl<'a> PageBuilder<'a> {
         (bucket, key, conflict_mode): (Bytes, Bytes, ConflictMode),
         set: Option<SiblingSet>,
     ) {
-        let shape = set.as_ref().map_or(found.shape, SiblingSet::shape);
-        let listed = ListedKey { bucket, key, conflict_mode, shape, set };
+        let listed = ListedKey { bucket, key, conflict_mode, shape: found.shape, set };
         let (count, bytes) = listed.counts(self.now_ms);
         // The key may have been deleted since it was scanned.
         if count > 0 {

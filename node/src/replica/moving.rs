@@ -29,6 +29,7 @@ use super::move_stats::MoveStats;
 use super::transfer::convert_stored;
 pub use super::usage::key_range;
 use super::view::{ClusterView, SharedView};
+use crate::peer::frame::BODY_MAX_BYTES;
 
 const CHUNK_ENTRIES: usize = 256;
 /// The most entries that one request of a replace compares.
@@ -279,7 +280,12 @@ impl Replica {
         for (key, value) in chunk.entries {
             if partition.contains(key.hash()) && !self.is_cleared(&key, &value) {
                 let set = convert_stored(self.store(), value, |set| Bytes::from(set.encode()));
-                entries.push((key.encoded().clone(), set.await?));
+                let set = set.await?;
+                if set.len() > BODY_MAX_BYTES {
+                    let [bucket, key] = [key.bucket(), key.key()].map(<[u8]>::escape_ascii);
+                    tracing::warn!(%bucket, %key, bytes = set.len(), "merges have made a key too large to be streamed; remove elements from it, or delete it");
+                }
+                entries.push((key.encoded().clone(), set));
             }
         }
         Ok((entries, chunk.next.map(|next| next.encoded().clone())))

@@ -68,11 +68,6 @@ pub fn fit(config: Config, workers: usize, limit: Option<u64>) -> (Config, usize
     let workers_max = (usable / 2 / WORKER_BYTES).max(1);
     let workers =
         if config.workers.count == 0 { workers.min(workers_max as usize) } else { workers };
-    let engine_bytes = |config: &Config| {
-        let (storage, hint_store) = (&config.storage, &config.handoff);
-        let hint_store = hint_store.options("".into(), storage).memory_bytes(READER_THREADS);
-        storage.options("".into()).memory_bytes(READER_THREADS) + hint_store
-    };
     // Halve the engine's budgets until it uses at most half of the memory.
     for _ in 0..4 {
         if engine_bytes(&fitted) <= usable / 2 {
@@ -133,6 +128,12 @@ pub fn fit(config: Config, workers: usize, limit: Option<u64>) -> (Config, usize
     }
     fitted.redis.collection_cache_bytes = Some(cache);
     (fitted, workers)
+}
+
+fn engine_bytes(config: &Config) -> u64 {
+    let (storage, hint_store) = (&config.storage, &config.handoff);
+    let hint_store = hint_store.options("".into(), storage).memory_bytes(READER_THREADS);
+    storage.options("".into()).memory_bytes(READER_THREADS) + hint_store
 }
 
 #[cfg(test)]

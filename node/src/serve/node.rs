@@ -139,13 +139,8 @@ pub fn open(
     let (dots, nonce) = (dot_allocator(rng.next_u64(), identity.node), rng.next_u64());
     let (control, inbox) = ControlHandle::new();
     let repairs = Arc::new(AntiEntropyState::new(repair_schedule(&config), merkle.clone()));
-    let replica = Replica::new((store, merkle), dots, world.clock.clone()).with_collections(
-        config.redis.large_collection_bytes.bytes(),
-        config.redis.collection_cache_bytes(),
-    );
-    let replica =
-        replica.with_usage(usage).with_expired_retention(config.reclaim.min_age.as_millis());
-    let replica = Arc::new(replica.with_reserve(config.storage.reserve.0));
+    let replica = Replica::new((store, merkle), dots, world.clock.clone()).with_usage(usage);
+    let replica = Arc::new(configure_replica(replica, &config));
     replica.generation().restore(generation);
     let cap = |size: crate::config::Size| ByteCap { max_bytes: size.0 };
     let (fallbacks, hints) =
@@ -186,6 +181,14 @@ pub fn open(
     tracing::info!(node = %identity.node, boot = identity.boot, "the volume is open");
     let parts = ControlParts { acceptor, files, inbox, nonce, finding, tenures, handovers };
     Ok((Arc::new(shared), parts))
+}
+
+fn configure_replica(replica: Replica, config: &Config) -> Replica {
+    let redis = &config.redis;
+    replica
+        .with_collections(redis.large_collection_bytes.bytes(), redis.collection_cache_bytes())
+        .with_expired_retention(config.reclaim.min_age.as_millis())
+        .with_reserve(config.storage.reserve.0)
 }
 
 fn open_hint_store(config: &Config, world: &World) -> Result<Arc<Store>, StartError> {

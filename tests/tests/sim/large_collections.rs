@@ -51,7 +51,7 @@ fn concurrent_commands_on_all_nodes_send_and_log_only_changes() {
             "HSETNX h n# 1",
             "ZINCRBY z 1 #",
             "ZRANK z #",
-            "ZRANDMEMBER z -#",
+            "ZRANDMEMBER z -1#",
             "ZPOPMIN z",
             "EXPIRE z 99#",
             "LPUSH l #",

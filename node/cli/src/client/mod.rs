@@ -1,6 +1,8 @@
 //! The command line's client: the failover of `kvasir-client`, with the CLI's way to send tokens
 //! and its error messages.
 
+mod long_attempts;
+
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -219,7 +221,10 @@ impl Client {
     ) -> Result<Reply, Failure> {
         let mut request = request.clone();
         request.headers.extend(self.restore.get().map(|id| ("x-kvasir-restore", id.to_string())));
-        let reply = self.failover.send(&request, &self.limits, first).await;
+        let reply = long_attempts::send(&request, &self.limits, async |request, limits| {
+            self.failover.send(request, limits, first).await
+        })
+        .await;
         reply.map_err(|failure| self.explain(&request, &failure))
     }
 

@@ -43,7 +43,7 @@ pub enum NextVersion {
     Append(Bytes, Collection),
     /// Replaces the base and its fragments.
     Rewrite(Bytes, Collection),
-    /// So much has changed that the collection is best decoded anew.
+    /// So much has changed that the collection is best decoded again.
     Replace(Bytes),
 }
 

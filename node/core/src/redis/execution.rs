@@ -35,9 +35,9 @@ pub(super) struct Execution {
 
 impl Execution {
     /// An increment adds an entry for each node start that makes one. Those of existing elements may
-    /// exceed the limit, but the record must still fit into a message.
+    /// exceed the limit, but the merged records of two data centers must still fit into a message.
     pub fn check_increment(&self, bytes: usize) -> Result<(), CommandError> {
-        let fits = bytes + self.overhead_bytes <= 3 * VALUE_HARD_MAX_BYTES;
+        let fits = bytes + self.overhead_bytes <= 2 * VALUE_HARD_MAX_BYTES;
         fits.then_some(()).ok_or(CommandError::CollectionTooLarge)
     }
 

@@ -54,6 +54,6 @@ pub(super) fn add_float(
     run: &Execution,
 ) -> Result<Output, CommandError> {
     let sum = cell::add_float(hash.get(name), by)?;
-    hash.put([(name, &sum)].into_iter(), run)?;
+    hash.update(name, cell::Update::Rewrite(Cell::new(sum.clone())), run)?;
     Ok(Output::Decimal(sum))
 }

@@ -11,11 +11,13 @@
 //! members. It is a separate type so that it can never be stored or returned as real data.
 
 use std::fmt;
+use std::sync::LazyLock;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::counter::{Counter, IncrementRun, Increments};
+use super::dot::Dot;
 use super::entries::hash_sum;
 use super::list_items::ListItems;
 use super::reader::CodecError;
@@ -54,8 +56,15 @@ impl SiblingSet {
     }
 }
 
+/// The stubs of short elements, so that the shape of a collection needs no allocation for each.
+static SHORT_LENGTHS: LazyLock<[[u8; LENGTH_BYTES]; 256]> =
+    LazyLock::new(|| std::array::from_fn(|bytes| (bytes as u64).to_be_bytes()));
+
 fn length(bytes: usize) -> Bytes {
-    Bytes::copy_from_slice(&(bytes as u64).to_be_bytes())
+    match SHORT_LENGTHS.get(bytes) {
+        Some(stub) => Bytes::from_static(stub),
+        None => Bytes::copy_from_slice(&(bytes as u64).to_be_bytes()),
+    }
 }
 
 fn stub(sibling: &Sibling) -> Sibling {
@@ -84,7 +93,7 @@ fn stub(sibling: &Sibling) -> Sibling {
         }
         other => other.clone(),
     };
-    Sibling { payload, ..sibling.clone() }
+    Sibling { payload, ..*sibling }
 }
 
 impl Shape {
@@ -110,6 +119,14 @@ impl Shape {
             let sibling = candidates.find(|sibling| sibling.has_value() == stub.has_value())?;
             Some((*dot, sibling.clone()))
         });
+        let entry = |(dot, sibling): (&Dot, &Sibling)| (*dot, sibling.has_value());
+        let is_complete = |set: &&SiblingSet| {
+            set.siblings().iter().map(entry).eq(self.0.siblings().iter().map(entry))
+        };
+        let siblings = match sets.iter().find(is_complete) {
+            Some(set) => set.siblings().clone(),
+            None => found.collect::<Option<_>>()?,
+        };
         let mut increments = Increments::new();
         for run in self.0.increments().runs() {
             let mut next = run.first.count;
@@ -126,7 +143,7 @@ impl Shape {
                 next = segment.last.checked_add(1)?;
             }
         }
-        SiblingSet::from_parts(self.0.context().clone(), found.collect::<Option<_>>()?)?
+        SiblingSet::from_parts(self.0.context().clone(), siblings)?
             .in_incarnation(self.0.incarnation())
             .with_timeline(self.0.timeline().clone())
             .with_increments(increments)
@@ -138,7 +155,7 @@ impl Shape {
 
     /// Fails unless the bytes are exactly an output of [`Self::encode`].
     pub fn decode(bytes: &[u8]) -> Result<Self, CodecError> {
-        let set = SiblingSet::decode(bytes)?;
+        let set = SiblingSet::decode_shared(&Bytes::copy_from_slice(bytes))?;
         let is_stub = |sibling: &Sibling| match &sibling.payload {
             Payload::Field { name, value } | Payload::Scored { name, score: value } => {
                 name.is_empty() && value.len() == LENGTH_BYTES

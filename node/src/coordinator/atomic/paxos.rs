@@ -215,14 +215,7 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
         let (worker, deadline) = (self.worker, self.options.deadline);
         let now_us =
             early.as_ref().map_or_else(|| plan.now_us(&worker.replica), |early| early.now_us);
-        let params = RoundParams {
-            incarnation: plan.incarnation(),
-            keeps_siblings: !plan.last_write_wins(),
-            now_ms: now_us / 1_000,
-            window_ms: worker.serial.window_ms,
-            allows_timeline: plan.is_timed(),
-            large_bytes: worker.replica.collections.large_bytes(),
-        };
+        let params = round_params(worker, plan, now_us);
         let mut promised = match early {
             Some(early) => early.finish(worker, plan, deadline).await?,
             None => vote::prepare(worker, plan, ballot, deadline).await?,
@@ -361,4 +354,15 @@ fn next_backoff(worker: &Worker, plan: &Plan, backoff: Duration) -> Duration {
 fn jitter(ballot: Ballot) -> f64 {
     let mixed = (ballot.proposer ^ ballot.round).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     (mixed >> 56) as f64 / 256.0
+}
+
+fn round_params(worker: &Worker, plan: &Plan, now_us: u64) -> RoundParams {
+    RoundParams {
+        incarnation: plan.incarnation(),
+        keeps_siblings: !plan.last_write_wins(),
+        now_ms: now_us / 1_000,
+        window_ms: worker.serial.window_ms,
+        allows_timeline: plan.is_timed(),
+        large_bytes: worker.replica.collections.large_bytes(),
+    }
 }

@@ -259,7 +259,7 @@ impl Message for Vote {
                 sent.responder,
                 |_, set| set,
             ),
-            // No other record can stand in for a proposal.
+            // No other record can replace a proposal.
             (Self::Accept(proposal), Err(Refusal::UnknownBase { known }))
                 if proposal.record.strong_count() > 0 =>
             {

@@ -201,7 +201,18 @@ impl Worker {
                 other => return Err(failed(format!("unexpected response {}", other.name()))),
             }
         };
-        let replica_page = decode_page(plan, scanned, values);
+        let ScanPage { rows, next } = scanned;
+        let locate = |(key, record): (Bytes, Bytes)| {
+            Some((ListPosition { hash: plan.resolve_list_name(&key)?.2, key }, record))
+        };
+        let is_large = rows.iter().any(|(_, record)| record.len() > CHUNK_BYTES as usize);
+        let rows = Option::from_iter(rows.into_iter().map(locate));
+        let rows = rows.ok_or_else(|| failed("the page has an invalid key".to_string()))?;
+        let decode = move || decode_page(rows, next, values);
+        let replica_page = match is_large {
+            true => self.replica.store().compute(decode).await.map_err(LocalError::from)?,
+            false => decode(),
+        };
         let replica_page =
             replica_page.map_err(|e| failed(format!("cannot decode the page: {e}")))?;
         let end = ListPosition::after_hash(partition.range().1);
@@ -249,12 +260,13 @@ impl Worker {
     }
 }
 
-fn decode_page(plan: &Plan, scanned: ScanPage, values: bool) -> Result<ReplicaPage, CodecError> {
-    let (mut rows, mut sets) = (Vec::with_capacity(scanned.rows.len()), Vec::new());
-    for (name, bytes) in scanned.rows {
-        let (.., hash) =
-            plan.resolve_list_name(&name).ok_or(CodecError::NotCanonical("the name of a key"))?;
-        let position = ListPosition { hash, key: name };
+fn decode_page(
+    records: Vec<(ListPosition, Bytes)>,
+    next: Option<ListPosition>,
+    values: bool,
+) -> Result<ReplicaPage, CodecError> {
+    let (mut rows, mut sets) = (Vec::with_capacity(records.len()), Vec::new());
+    for (position, bytes) in records {
         let shape = if values {
             let set = SiblingSet::decode_shared(&bytes)?;
             let shape = set.shape();
@@ -265,5 +277,5 @@ fn decode_page(plan: &Plan, scanned: ScanPage, values: bool) -> Result<ReplicaPa
         };
         rows.push(ListRow { position, shape });
     }
-    Ok(ReplicaPage { page: ListingPage { rows, next: scanned.next }, sets })
+    Ok(ReplicaPage { page: ListingPage { rows, next }, sets })
 }

@@ -65,7 +65,7 @@ pub(super) async fn at_owner(
     let mut owners = worker.latencies.coordinators(plan);
     owners.retain(|node| !(options.level.is_local() && plan.is_remote(*node)));
     let (mut owners, mut asked, mut next_at) = (owners.into_iter(), Vec::new(), Instant::now());
-    let patience = (options.deadline - next_at) / 3;
+    let hedge_delay = (options.deadline - next_at) / 3;
     Metrics::increment(&worker.metrics.forwarded);
     while let Some(now) = Some(Instant::now()).filter(|now| *now < options.deadline) {
         let are_silent = asked.iter().all(|node| worker.latencies.silent.contains(*node));
@@ -74,7 +74,7 @@ pub(super) async fn at_owner(
         {
             worker.send(plan, node, KeyQuery(encoded.clone()), inbox.responder());
             asked.push(node);
-            next_at = now + patience;
+            next_at = now + hedge_delay;
         } else if asked.is_empty() {
             return Ok(None);
         }

@@ -72,12 +72,8 @@ pub(crate) fn open(
     let mut memory = ReplayState::new(&options, &levels, ranges, &*observer);
     let floor = manifest.floor;
     let replayed = read_log(&*disk, &log_dir, floor, &mut memory, salvage)?;
-    let recovery = Recovery {
-        created,
-        replayed_records: replayed.records,
-        torn_bytes: replayed.torn_bytes,
-        orphans_removed,
-    };
+    let (replayed_records, torn_bytes) = (replayed.records, replayed.torn_bytes);
+    let recovery = Recovery { created, replayed_records, torn_bytes, orphans_removed };
     let ReplayState { active, frozen, ranges, damaged, .. } = memory;
     let state = ReadState { active, frozen, levels: Arc::new(levels), ranges: Arc::new(ranges) };
     let health = Arc::new(Health::default());
