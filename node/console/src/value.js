@@ -1,6 +1,5 @@
 // Showing and editing a value as what it is: text, JSON, a Redis collection or binary.
 
-/** @import { Child } from "./dom.js" */
 /** @import { Bytes, Part, Sibling } from "./schema.js" */
 import { h, redraw, table } from "./dom.js";
 import { asText, count, fromBase64, hex, plural, printable, size, utf8 } from "./format.js";
@@ -27,7 +26,7 @@ const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s{}[\],:"
  * @property {string} kind
  * @property {string} [shown] the text that `draw` shows, unless that is a table
  * @property {(others: Value[]) => HTMLElement} draw with marks on what some other sibling lacks
- * @property {() => Child[]} [controls] of how it is drawn
+ * @property {() => HTMLElement[]} [controls] of how it is drawn
  * @property {string} [omitted] what `draw` leaves out
  */
 
@@ -74,7 +73,7 @@ function parse(text) {
 
 /** Where the user is in a collection. Its view keeps this, so that a refresh stays there. @typedef {{ isReversed: boolean, page: number }} Paging */
 
-/** @type {(type: string, paging: Paging, length: number) => Child[]} */
+/** @type {(type: string, paging: Paging, length: number) => HTMLElement[]} */
 function pagingControls(type, paging, length) {
   const goTo = (/** @type {Partial<Paging>} */ place) => () => {
     Object.assign(paging, place);
@@ -92,7 +91,7 @@ function pagingControls(type, paging, length) {
     h("span", { role: "status" }, `${count(page * SHOWN.parts + 1)}–${count(end)}`),
     h("button", { disabled: end === length, onclick: goTo({ page: page + 1 }) }, "Next"),
   ];
-  return [orders.length > 0 && h("div.segments", {}, orders), hasPages && pages];
+  return [...(orders.length > 0 ? [h("div.segments", {}, orders)] : []), ...(hasPages ? pages : [])];
 }
 
 /** @param {{ type: string, value: Part[] | Part[][] | Record<string, Part> }} collection @param {Paging} paging */
