@@ -52,7 +52,8 @@ pub fn run<T>(body: impl Future<Output = T>) -> T {
         .max_blocking_threads(1)
         .build()
         .expect("a runtime without I/O always builds");
-    runtime.block_on(LocalSet::new().run_until(body))
+    // Boxed, since an unoptimized build copies a future onto the stack of each function that it passes.
+    runtime.block_on(LocalSet::new().run_until(Box::pin(body)))
 }
 
 /// A host's wall clock: a fixed date, plus the elapsed virtual time, plus the host's skew.

@@ -120,9 +120,9 @@ impl Workloads {
                 tokio::join!(biased; self.run_phase(&phase, &watches), injected);
                 faults::wait_until_healthy(world).await;
             };
-            tokio::join!(biased; faulty, self.backups.run(world));
+            tokio::join!(biased; faulty, Box::pin(self.backups.run(world)));
         };
-        watches.follow_during(world, phases).await;
+        watches.follow_during(world, Box::pin(phases)).await;
         self.clears.audit(world).await;
         let now = world.history.tick();
         self.audit(world, 0, now..u64::MAX).await;
