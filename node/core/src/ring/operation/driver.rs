@@ -340,6 +340,10 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
         }
         let abandoned = self.document.abandoned_in(planned.partition);
         let is_source = |holder| self.is_source(planned.partition, holder);
+        // Since the rebuild was planned, a lower replication factor has merged the others into this one.
+        if planned.is_rebuild() && entry.holders().count() == 1 && is_source(slot.last_holder()) {
+            return MoveAction::Drop;
+        }
         let waits = outgoing::lacks_sources(entry, slot, abandoned, is_source);
         if waits { MoveAction::Nothing } else { MoveAction::Replace }
     }

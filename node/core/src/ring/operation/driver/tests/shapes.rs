@@ -94,6 +94,16 @@ proptest! {
 }
 
 #[test]
+fn rebuild_ends_if_an_intact_replica_has_become_the_only_one() {
+    let mut document = reshape(&upgraded(multi_dc_cluster(10, 2, 2)), &[1, 1]).unwrap();
+    drive(&mut document, &[]);
+    document = reshape(&document, &[1, 0]).unwrap();
+    document = submit(&document, "x", OperationKind::Rebuild, Some(0), None).unwrap();
+    drive(&mut document, &[]);
+    assert_settled(&document);
+}
+
+#[test]
 fn acceptors_refuse_a_resize_without_its_merges() {
     for target in [2, 4] {
         let mut document = reshape(&upgraded(cluster(5, 3)), &[target]).unwrap();
