@@ -84,6 +84,28 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
+    async fn refused_timeout_is_taken_back_unless_the_write_may_be_stored() {
+        let [total, attempt] = [60, 5].map(Duration::from_secs);
+        let request = ApiRequest {
+            method: Method::PUT,
+            body: vec![0; 2 << 20].into(),
+            ..ApiRequest::get("/v1/kv/b/k".to_owned())
+        };
+        for (may_be_stored, status) in [(false, 204), (true, 400)] {
+            let node = async |request: &ApiRequest, _: &RequestLimits| {
+                let (status, body) = match request.target.contains("timeout=") {
+                    true => (400, r#"{"code":"bad_query_value"}"#.into()),
+                    false => (204, "".into()),
+                };
+                let (headers, server, retries) = Default::default();
+                Ok(Reply { status, headers, body, server, retries, may_be_stored })
+            };
+            let reply = send(&request, &RequestLimits { total, attempt, tries: 0 }, node).await;
+            assert_eq!(reply.unwrap().status, status);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
     async fn slow_reads_and_large_writes_get_longer_attempts_within_the_same_total() {
         assert_eq!(
             attempts(Method::GET, 0).await,
