@@ -8,8 +8,8 @@
 //! *round* scans one partition, or several if they are sparse.
 //!
 //! If values are requested, one owner sends full records and the others send *shapes* (records
-//! without values). A key whose full record is stale gets an ordinary read. Without values nothing
-//! is repaired, which keeps the cost per key low.
+//! without values). A key whose full record is stale gets an ordinary read. So does a large
+//! collection on which the owners differ. Nothing else is repaired, which keeps the cost per key low.
 //!
 //! Invariants: up to its end, a page contains each key that the queried owners hold exactly once.
 //! No state is kept between pages, since the cursor holds the position. Memory is bounded by a page
@@ -18,6 +18,7 @@
 //! lists at a time.
 
 pub(super) mod mode_check;
+mod resolve;
 pub(super) mod scan;
 pub(super) mod state;
 
@@ -38,6 +39,7 @@ use super::request::{ConflictMode, ListPage, ListRequest, ListedKey, Responders}
 use super::worker::Worker;
 use super::worker::plan::Plan;
 use crate::replica::ClusterView;
+use resolve::ResolvedRow;
 use scan::{CHUNK_BYTES, ScanChunk, Scanner};
 
 /// Bytes of values after which a page ends.
@@ -227,33 +229,24 @@ impl<'a> PageBuilder<'a> {
                 plan.resolve_list_name(&key.position.key).filter(|_| key.position.hash <= end)?;
             let conflict_mode = conflict_mode(document, &bucket);
             let is_visible = !conflict_mode.view(&key.shape, now_ms).groups.is_empty();
-            is_visible.then_some((key, (bucket, name, conflict_mode)))
+            (is_visible || key.needs_read).then_some((key, (bucket, name, conflict_mode)))
         };
-        let (scanner, values) = (self.scanner, self.request.values);
+        let scanner = self.scanner;
         let filled = keys.into_iter().filter_map(visible).map(|(key, named)| {
             let sent_sets = sets.remove(&key.position).unwrap_or_default();
-            async move {
-                let set = if values {
-                    Some(scanner.resolve_value(&key, &sent_sets).await?)
-                } else {
-                    None
-                };
-                Ok::<_, RequestError>((key, named, set))
-            }
+            async move { scanner.resolve(key, sent_sets, now_ms).await.map(|row| (row, named)) }
         });
         let mut filled = stream::iter(filled).buffered(MAX_CONCURRENT_READS);
         let mut position =
             next.or_else(|| ListPosition::after_hash(plan.route.partition.range().1));
         while let Some(key) = filled.next().await {
-            let (mut key, named, value) = key?;
+            let (ResolvedRow { key, set, responders }, named) = key?;
             if self.is_full() {
                 position = Some(key.position);
                 break;
             }
             self.agreed = self.agreed.min(key.agreeing_replicas);
-            let (set, reread) = value.unzip();
-            if let Some((responders, set)) = reread.flatten().zip(set.as_ref()) {
-                key.shape = set.shape();
+            if let Some(responders) = responders {
                 self.count_responders(responders);
             }
             self.add(key, named, set);

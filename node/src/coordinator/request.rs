@@ -375,7 +375,7 @@ pub struct ListedKey {
     pub conflict_mode: ConflictMode,
     /// The key's record without its values.
     pub shape: Shape,
-    /// The full record, if values were requested.
+    /// The record, if values were requested. A large collection is [rendered](SiblingSet::rendered).
     pub set: Option<SiblingSet>,
 }
 

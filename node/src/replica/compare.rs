@@ -147,7 +147,8 @@ impl Replica {
                 let digest = self.merkle().digest(key.as_bytes(), &record);
                 let lacks = digest.is_some_and(|digest| matcher.requester_lacks(digest));
                 if lacks && !self.is_cleared(&key, &record) {
-                    let set = convert_stored(self.store(), record, |set| set.encode().into());
+                    let set =
+                        convert_stored(self.store(), (&key, record), |set| set.encode().into());
                     page.add(key_record(&key, &set.await?));
                 }
             }

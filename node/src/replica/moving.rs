@@ -279,7 +279,8 @@ impl Replica {
         let mut entries = Vec::with_capacity(chunk.entries.len());
         for (key, value) in chunk.entries {
             if partition.contains(key.hash()) && !self.is_cleared(&key, &value) {
-                let set = convert_stored(self.store(), value, |set| Bytes::from(set.encode()));
+                let set =
+                    convert_stored(self.store(), (&key, value), |set| Bytes::from(set.encode()));
                 let set = set.await?;
                 if set.len() > BODY_MAX_BYTES {
                     let [bucket, key] = [key.bucket(), key.key()].map(<[u8]>::escape_ascii);

@@ -79,7 +79,7 @@ pub async fn scan_page<T: Send + 'static>(
             let convert =
                 move |set: SiblingSet| (set.incarnation() >= current).then(|| make_row(set));
             let Some((row, row_bytes)) =
-                convert_stored(store, decode_fallback(value).1, convert).await?
+                convert_stored(store, (key, decode_fallback(value).1), convert).await?
             else {
                 continue;
             };

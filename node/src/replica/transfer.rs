@@ -19,7 +19,7 @@ use crate::peer::{OFFER_MAX, Refusal};
 const REQUEST_OFFER: usize = 8;
 
 /// Runs a pass over `bytes` of a large collection.
-async fn run_pass<T: Send + 'static>(
+pub async fn run_pass<T: Send + 'static>(
     store: &Store,
     bytes: usize,
     pass: impl FnOnce() -> T + Send + 'static,
@@ -27,17 +27,18 @@ async fn run_pass<T: Send + 'static>(
     if bytes > INLINE_MAX_BYTES { Ok(store.compute(pass).await?) } else { Ok(pass()) }
 }
 
-/// Decodes a record from a scan, and converts its sibling set.
+/// Converts the sibling set of a record from a scan. Uses the cache, but adds nothing to it.
 pub(super) async fn convert_stored<T: Send + 'static>(
     store: &Store,
-    stored: Bytes,
+    (key, stored): (&TableKey, Bytes),
     convert: impl FnOnce(SiblingSet) -> T + Send + 'static,
 ) -> Result<T, LocalError> {
-    let bytes = Trailer::of(&stored).map_or(0, |_| stored.len());
-    Ok(run_pass(store, bytes, move || {
-        Record::decode_shared(&stored).map(|record| convert(record.set))
-    })
-    .await??)
+    let trailer = Trailer::of(&stored);
+    let cached = trailer
+        .and_then(|trailer| store.decoded::<CachedKey>(key)?.collection.version(&[trailer.digest]));
+    let bytes = trailer.map_or(0, |_| stored.len());
+    let decode = move || Record::decode_shared(&stored).map(|record| record.set);
+    Ok(run_pass(store, bytes, move || cached.map_or_else(decode, Ok).map(convert)).await??)
 }
 
 /// Whether a message holds a large collection or its changes, and so needs [`Replica::receive`].

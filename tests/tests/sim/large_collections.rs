@@ -2,7 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
+use hyper::Method;
 use kvasir::planted::Planted;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::{NetworkConditions, run};
@@ -12,6 +15,7 @@ use crate::database::{Database, sleep_secs};
 const ELEMENTS: usize = 4_000;
 const WHOLE: &str = "kvasir_collection_whole_transfers_total";
 const LOADS: &str = "kvasir_collection_cache_loads_total";
+const SENT: &str = "kvasir_peer_sent_bytes_total";
 
 async fn cluster(hosts: usize, settings: &[&str]) -> Database {
     let settings = [settings, &["repair.enabled=false"]].concat();
@@ -42,7 +46,7 @@ fn concurrent_commands_on_all_nodes_send_and_log_only_changes() {
         }
         sleep_secs(1).await;
         database.network_faults.set(NetworkConditions { delay_ms: 3, ..Default::default() });
-        let metrics = [WHOLE, LOADS, "kvasir_storage_log_written_bytes_total"];
+        let metrics = [WHOLE, LOADS, "kvasir_storage_log_written_bytes_total", SENT];
         let read = async || join_all(metrics.map(|metric| total(database, metric))).await;
         let commands = [
             "HSET h # w",
@@ -69,9 +73,10 @@ fn concurrent_commands_on_all_nodes_send_and_log_only_changes() {
         let before = read().await;
         join_all((0..5).flat_map(|host| commands.map(|command| client(host, command)))).await;
         let after = read().await;
-        let [whole, loads, logged] = [0, 1, 2].map(|at| after[at] - before[at]);
+        let [whole, loads, logged, sent] = [0, 1, 2, 3].map(|at| after[at] - before[at]);
         assert!(whole <= 3.0 && loads <= 9.0, "{whole} whole transfers, {loads} loads");
         assert!(logged < 450.0 * 4_096.0, "{logged} bytes logged");
+        assert!(sent < 650.0 * 4_096.0, "{sent} bytes sent");
         assert_eq!(database.command(3, "HLEN h").await, (ELEMENTS + 20).to_string());
         assert_eq!(database.command(4, "LLEN l").await, ELEMENTS.to_string());
     });
@@ -173,4 +178,52 @@ fn database_of_few_but_large_keys_is_cleared_without_listing_them() {
         }
         assert!(epoch().await > before, "the clear is in the cluster document");
     });
+}
+
+#[test]
+fn listing_sends_nothing_for_each_element() {
+    run(async {
+        let database = cluster(5, &[]).await;
+        fill(&database, "SADD s", "#", 0..5 * ELEMENTS).await;
+        sleep_secs(1).await;
+        for host in 0..5 {
+            let before = total(&database, SENT).await;
+            assert_eq!(database.command(host, "KEYS *").await, "s");
+            let sent = total(&database, SENT).await - before;
+            assert!(0.0 < sent && sent < 100_000.0, "{sent} bytes");
+        }
+    });
+}
+
+#[test]
+fn listing_merges_collections_on_which_the_owners_differ() {
+    for values in [false, true] {
+        run(async {
+            let mut database = cluster(3, &[]).await;
+            for key in ["grown", "deleted", "same"] {
+                fill(&database, &format!("SADD {key}"), "#", 0..1_000).await;
+            }
+            sleep_secs(1).await;
+            database.crash(2, Crash::DropAll).await;
+            for command in ["SADD grown x", "DEL deleted"] {
+                assert_eq!(database.command(0, command).await, "1");
+            }
+            // Node 0 has the hints, so node 2 stays behind.
+            database.crash(0, Crash::DropAll).await;
+            database.start(2);
+            database.wait_until_ready(2).await;
+            sleep_secs(5).await;
+            let page =
+                database.json(2, Method::GET, &format!("/v1/kv/redis-0?values={values}"), "").await;
+            let keys = page["keys"].as_array().expect("keys");
+            let sizes = BTreeSet::from_iter(keys.iter().map(|key| key["bytes"].as_u64()));
+            assert_eq!((keys.len(), sizes), (2, [Some(9_000), Some(9_001)].into()));
+            assert_eq!(page["agreed"], 1);
+            for key in keys.iter().filter(|_| values) {
+                let path = format!("/v1/kv/redis-0/{}", key["key"].as_str().expect("a name"));
+                let read = database.http(1, Method::GET, &path, "").await;
+                assert_eq!(key["values"][0]["value_b64"], STANDARD.encode(read.body));
+            }
+        });
+    }
 }

@@ -8,14 +8,8 @@
 use std::collections::BTreeMap;
 
 use super::position::ListPosition;
+use super::row::ListRow;
 use crate::version::Shape;
-
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct ListRow {
-    pub position: ListPosition,
-    /// A summary of the replica's sibling set, including tombstones, without the values.
-    pub shape: Shape,
-}
 
 /// One replica's keys from a position on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -64,23 +58,31 @@ pub struct MergedKey {
     pub shape: Shape,
     /// The number of replicas that hold exactly the merged shape.
     pub agreeing_replicas: u32,
+    /// Whether the replicas differ, and one has sent an outline. `shape` is then only that outline,
+    /// and the key must be read.
+    pub needs_read: bool,
 }
 
 /// Merges the pages up to the position that all of them reached. Returns the keys and that
 /// position, which is `None` if all pages reached the end or there are no pages.
 pub fn merge(pages: Vec<ListingPage>) -> (Vec<MergedKey>, Option<ListPosition>) {
     let next = pages.iter().filter_map(|page| page.next.clone()).min();
-    let mut keys: BTreeMap<ListPosition, Vec<Shape>> = BTreeMap::new();
+    let mut keys: BTreeMap<ListPosition, Vec<_>> = BTreeMap::new();
     for row in pages.into_iter().flat_map(|page| page.rows) {
         if next.as_ref().is_none_or(|next| row.position < *next) {
-            keys.entry(row.position).or_default().push(row.shape);
+            keys.entry(row.position).or_default().push((row.outline_of, row.shape));
         }
     }
-    let merged = keys.into_iter().map(|(at, shapes)| {
-        let mut shape = Shape::default();
-        shapes.iter().for_each(|other| shape.merge_in(other));
-        let agreeing_replicas = shapes.iter().filter(|other| **other == shape).count() as u32;
-        MergedKey { position: at, shape, agreeing_replicas }
+    let merged = keys.into_iter().map(|(position, rows)| {
+        let outlined = rows.iter().find(|(outline_of, _)| outline_of.is_some());
+        let merged = outlined.cloned().unwrap_or_else(|| {
+            let mut shape = Shape::default();
+            rows.iter().for_each(|(_, other)| shape.merge_in(other));
+            (None, shape)
+        });
+        let agreeing = rows.iter().filter(|row| **row == merged).count();
+        let needs_read = outlined.is_some() && agreeing < rows.len();
+        MergedKey { position, shape: merged.1, agreeing_replicas: agreeing as u32, needs_read }
     });
     (merged.collect(), next)
 }
@@ -102,8 +104,9 @@ mod tests {
     fn page(replica: &Replica, from: &ListPosition, limit: usize) -> ListingPage {
         let mut found = replica.range(from.clone()..);
         let rows = found.by_ref().take(limit);
-        let rows =
-            rows.map(|(at, set)| ListRow { position: at.clone(), shape: set.shape() }).collect();
+        let rows = rows
+            .map(|(at, set)| ListRow { position: at.clone(), shape: set.shape(), outline_of: None })
+            .collect();
         ListingPage { rows, next: found.next().map(|(at, _)| at.clone()) }
     }
 
@@ -195,8 +198,11 @@ mod tests {
 
     #[test]
     fn page_check_rejects_disorder_and_lack_of_progress() {
-        let row =
-            |hash| ListRow { position: ListPosition::new(hash, b"k"), shape: Shape::default() };
+        let row = |hash| ListRow {
+            position: ListPosition::new(hash, b"k"),
+            shape: Shape::default(),
+            outline_of: None,
+        };
         let (from, end) = (ListPosition::at_hash(5), ListPosition::at_hash(9));
         let check = |hashes: &[u64], next: Option<u64>| {
             let page = ListingPage {

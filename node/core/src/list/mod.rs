@@ -16,7 +16,9 @@ pub mod cursor;
 pub mod merge;
 pub mod name;
 pub mod position;
+pub mod row;
 
 pub use cursor::{CursorCodec, CursorError};
-pub use merge::{InvalidPage, ListRow, ListingPage, MergedKey, merge};
+pub use merge::{InvalidPage, ListingPage, MergedKey, merge};
 pub use position::ListPosition;
+pub use row::{ListRow, SentRecord};

@@ -9,6 +9,7 @@
 //! Bytes that are not UTF-8 are written as base64. A hash with such a field name becomes a list of
 //! pairs, since object keys must be strings.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use base64::Engine as _;
@@ -36,26 +37,26 @@ pub struct InvalidCollection(String);
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Text {
-    Plain(String),
+enum Text<'a> {
+    Plain(Cow<'a, str>),
     Base64 { base64: String },
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Fields {
-    Named(BTreeMap<String, Text>),
-    Pairs(Vec<(Text, Text)>),
+enum Fields<'a> {
+    Named(BTreeMap<Cow<'a, str>, Text<'a>>),
+    Pairs(Vec<(Text<'a>, Text<'a>)>),
 }
 
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "type", content = "value", rename_all = "lowercase")]
-enum Collection {
-    Hash(Fields),
-    Set(Vec<Text>),
+enum Collection<'a> {
+    Hash(Fields<'a>),
+    Set(Vec<Text<'a>>),
     #[serde(rename = "zset")]
-    SortedSet(Vec<(Text, JsonScore)>),
-    List(Vec<Text>),
+    SortedSet(Vec<(Text<'a>, JsonScore)>),
+    List(Vec<Text<'a>>),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -88,19 +89,19 @@ impl JsonScore {
     }
 }
 
-impl From<&[u8]> for Text {
-    fn from(bytes: &[u8]) -> Self {
+impl<'a> From<&'a [u8]> for Text<'a> {
+    fn from(bytes: &'a [u8]) -> Self {
         match std::str::from_utf8(bytes) {
-            Ok(text) => Self::Plain(text.to_owned()),
+            Ok(text) => Self::Plain(text.into()),
             Err(_) => Self::Base64 { base64: STANDARD.encode(bytes) },
         }
     }
 }
 
-impl Text {
+impl Text<'_> {
     fn into_bytes(self) -> Result<Bytes, InvalidCollection> {
         match self {
-            Self::Plain(text) => Ok(text.into()),
+            Self::Plain(text) => Ok(text.into_owned().into()),
             Self::Base64 { base64 } => STANDARD
                 .decode(base64)
                 .map(Bytes::from)
@@ -111,12 +112,12 @@ impl Text {
 
 pub fn encode_hash(fields: &[(Bytes, Bytes)]) -> Bytes {
     let named = fields.iter().map(|(name, value)| {
-        Some((std::str::from_utf8(name).ok()?.to_owned(), Text::from(&value[..])))
+        Some((std::str::from_utf8(name).ok()?.into(), Text::from(&value[..])))
     });
-    let pair = |(name, value): &(Bytes, Bytes)| (Text::from(&name[..]), Text::from(&value[..]));
+    let pairs = fields.iter().map(|(name, value)| (Text::from(&name[..]), Text::from(&value[..])));
     let fields = match named.collect() {
         Some(named) => Fields::Named(named),
-        None => Fields::Pairs(fields.iter().map(pair).collect()),
+        None => Fields::Pairs(pairs.collect()),
     };
     serde_json::to_vec(&Collection::Hash(fields)).unwrap_or_default().into()
 }
@@ -172,12 +173,12 @@ pub fn decode(
     value: &[u8],
     expires_ms: Option<u64>,
 ) -> Result<Vec<PendingEntry>, InvalidCollection> {
-    let collection: Collection =
+    let collection: Collection<'_> =
         serde_json::from_slice(value).map_err(|error| InvalidCollection(error.to_string()))?;
-    let field = |name: Text, value: Text| {
+    let field = |name: Text<'_>, value: Text<'_>| {
         Ok(Payload::Field { name: name.into_bytes()?, value: value.into_bytes()? })
     };
-    let scored = |(name, score): (Text, JsonScore)| {
+    let scored = |(name, score): (Text<'_>, JsonScore)| {
         Ok(Payload::Scored { name: name.into_bytes()?, score: score.into_score()?.encode() })
     };
     let entry = |payload, expires_ms| PendingEntry { payload, expires_ms, timestamp: None };

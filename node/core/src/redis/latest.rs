@@ -8,7 +8,7 @@ use super::json;
 use super::key::RedisKey;
 use super::resolve::RedisType;
 use crate::version::shape::original_bytes;
-use crate::version::{Dot, Group, Payload, Shape, Sibling, SiblingSet, Timestamp, View};
+use crate::version::{Context, Dot, Group, Payload, Shape, Sibling, SiblingSet, Timestamp, View};
 
 impl SiblingSet {
     /// Returns the result of a last-write-wins read at `now_ms` (Unix milliseconds): the newest
@@ -36,6 +36,15 @@ impl SiblingSet {
 
     pub fn latest_view(&self, now_ms: u64) -> View<'_> {
         View { groups: self.latest(now_ms).into_iter().collect() }
+    }
+
+    /// Returns a record with only the value of [`Self::latest`], for a caller that must not take the
+    /// time to render a large collection. It must not be stored or merged.
+    #[must_use]
+    pub fn rendered(&self, now_ms: u64) -> Self {
+        self.latest(now_ms).map_or_else(Self::new, |Group { dots, sibling, expires_ms, .. }| {
+            Self::delta(Context::new(), dots[0], Sibling { expires_ms, ..sibling.into_owned() })
+        })
     }
 
     /// Whether a read at `now_ms` finds no value, in any bucket mode.

@@ -28,6 +28,7 @@ pub mod key;
 mod latest;
 pub mod list;
 pub mod number;
+mod outline;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
 pub mod properties;

@@ -32,7 +32,7 @@ const STUB_BYTES: usize = 24;
 const LENGTH_BYTES: usize = 8;
 
 #[derive(Clone, PartialEq, Eq, Default)]
-pub struct Shape(SiblingSet);
+pub struct Shape(pub(crate) SiblingSet);
 
 impl fmt::Debug for Shape {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -60,18 +60,19 @@ impl SiblingSet {
 static SHORT_LENGTHS: LazyLock<[[u8; LENGTH_BYTES]; 256]> =
     LazyLock::new(|| std::array::from_fn(|bytes| (bytes as u64).to_be_bytes()));
 
-fn length(bytes: usize) -> Bytes {
+pub(crate) fn length(bytes: usize) -> Bytes {
     match SHORT_LENGTHS.get(bytes) {
         Some(stub) => Bytes::from_static(stub),
         None => Bytes::copy_from_slice(&(bytes as u64).to_be_bytes()),
     }
 }
 
-fn stub(sibling: &Sibling) -> Sibling {
-    let encode = |bytes: usize, hash: u128| {
-        Bytes::from([&(bytes as u64).to_be_bytes()[..], &hash.to_be_bytes()].concat())
-    };
-    let stub = |bytes: &Bytes| encode(bytes.len(), xxh3_128(bytes));
+pub(crate) fn length_and_hash(bytes: usize, hash: u128) -> Bytes {
+    Bytes::from([&(bytes as u64).to_be_bytes()[..], &hash.to_be_bytes()].concat())
+}
+
+pub(crate) fn stub(sibling: &Sibling) -> Sibling {
+    let stub = |bytes: &Bytes| length_and_hash(bytes.len(), xxh3_128(bytes));
     let payload = match &sibling.payload {
         Payload::Value { bytes, content_type } => {
             Payload::Value { bytes: stub(bytes), content_type: content_type.clone() }
@@ -87,7 +88,7 @@ fn stub(sibling: &Sibling) -> Sibling {
         Payload::List { items, keeps_ttl } => {
             let stub = match items {
                 ListItems::Packed(packed) => stub(packed),
-                ListItems::Positioned(tree) => encode(items.bytes(), hash_sum(tree)),
+                ListItems::Positioned(tree) => length_and_hash(items.bytes(), hash_sum(tree)),
             };
             Payload::List { items: ListItems::Packed(stub), keeps_ttl: *keeps_ttl }
         }

@@ -9,18 +9,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
-use kvasir_core::list::{ListPosition, ListRow, ListingPage, MergedKey, merge, name};
+use kvasir_core::list::{ListPosition, ListRow, ListingPage, MergedKey, SentRecord, merge};
 use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::ring::Partition;
-use kvasir_core::version::{CodecError, Shape, SiblingSet};
+use kvasir_core::version::CodecError;
 use tokio::time::Instant;
 
 use crate::coordinator::request::error::RequestError;
 
 use crate::coordinator::messages::inbox::Inbox;
 use crate::coordinator::quorum::{Event, Quorum, Stop};
-use crate::coordinator::request::{GetRequest, ListRequest, Responders};
-use crate::coordinator::route;
+use crate::coordinator::request::{ListRequest, Responders};
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::plan::Plan;
 use crate::peer::{Refusal, Reply, Request, Scan, ScanPage};
@@ -51,7 +50,7 @@ pub(crate) struct ScanChunk {
     /// Where to continue. `None` at the end of the partition.
     pub next: Option<ListPosition>,
     /// The full sibling sets that replicas sent, if values were requested.
-    pub sets: BTreeMap<ListPosition, Vec<SiblingSet>>,
+    pub sets: BTreeMap<ListPosition, Vec<SentRecord>>,
     /// How many replicas were counted.
     pub responded: u32,
     pub responders: Responders,
@@ -60,7 +59,7 @@ pub(crate) struct ScanChunk {
 /// One replica's page, with the full sibling sets if they were requested.
 pub(super) struct ReplicaPage {
     pub page: ListingPage,
-    sets: Vec<(ListPosition, SiblingSet)>,
+    sets: Vec<(ListPosition, SentRecord)>,
 }
 
 impl Scanner<'_> {
@@ -139,34 +138,11 @@ impl Scanner<'_> {
         }
         Ok(merge_pages(pages, Responders::from_tally(&quorum.tally)))
     }
-
-    /// Returns the full sibling set of a listed key. If `sent` lacks some of its values, reads the
-    /// key and also returns the responders of that read.
-    pub async fn resolve_value(
-        self,
-        key: &MergedKey,
-        sent: &[SiblingSet],
-    ) -> Result<(SiblingSet, Option<Responders>), RequestError> {
-        if let Some(set) = key.shape.with_values(sent) {
-            return Ok((set, None));
-        }
-        let (bucket, name) = name::split(&self.request.bucket, &key.position.key)
-            .ok_or_else(|| RequestError::unexpected_reply(false))?;
-        let request = GetRequest {
-            bucket,
-            key: name,
-            r: Some(self.level),
-            sloppy: Some(self.sloppy),
-            deadline: self.request.deadline,
-        };
-        let outcome = route::get(self.worker, request).await?;
-        Ok((outcome.set, Some(outcome.responders)))
-    }
 }
 
 fn merge_pages(replica_pages: Vec<ReplicaPage>, responders: Responders) -> ScanChunk {
     let responded = replica_pages.len() as u32;
-    let (mut pages, mut sets) = (Vec::new(), BTreeMap::<ListPosition, Vec<SiblingSet>>::new());
+    let (mut pages, mut sets) = (Vec::new(), BTreeMap::<ListPosition, Vec<SentRecord>>::new());
     for replica_page in replica_pages {
         pages.push(replica_page.page);
         replica_page
@@ -250,9 +226,10 @@ impl Worker {
         let until = now + deadline.saturating_duration_since(now) / 2;
         let with_values = request.values;
         let chunk = scan::scan_page(store, &range, until, move |set| {
-            let bytes = if with_values { set.encode() } else { set.shape().encode() };
-            let size = bytes.len();
-            (Bytes::from(bytes), size)
+            let row = Bytes::from(ListRow::encode(&set, with_values));
+            // An outline is short, but making it takes time, and the coordinator may read its key.
+            let size = row.len().max(if set.is_large() { set.stored_bytes() } else { 0 });
+            (row, size)
         });
         let chunk = chunk.await?;
         let rows = chunk.rows.into_iter().map(|(position, bytes)| (position.key, bytes)).collect();
@@ -267,15 +244,9 @@ fn decode_page(
 ) -> Result<ReplicaPage, CodecError> {
     let (mut rows, mut sets) = (Vec::with_capacity(records.len()), Vec::new());
     for (position, bytes) in records {
-        let shape = if values {
-            let set = SiblingSet::decode_shared(&bytes)?;
-            let shape = set.shape();
-            sets.push((position.clone(), set));
-            shape
-        } else {
-            Shape::decode(&bytes)?
-        };
-        rows.push(ListRow { position, shape });
+        let (row, record) = ListRow::decode(position, &bytes, values)?;
+        sets.extend(record.map(|record| (row.position.clone(), record)));
+        rows.push(row);
     }
     Ok(ReplicaPage { page: ListingPage { rows, next }, sets })
 }
