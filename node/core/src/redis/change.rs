@@ -207,8 +207,9 @@ impl RedisKey {
     }
 
     fn written_elements(&self) -> impl Iterator<Item = PendingEntry> + '_ {
-        self.replaced_names().filter_map(|name| {
-            let (name, value) = (name.clone(), self.cell(Some(name))?.text.clone()?);
+        let replaced = self.element_changes().filter(|(_, change)| change.is_replaced);
+        replaced.filter_map(|(name, change)| {
+            let (name, value) = (name.clone(), change.cell.as_ref()?.text.clone()?);
             Some(PendingEntry::new(match self.kind() {
                 Some(RedisType::Set) => Payload::Member(name),
                 Some(RedisType::SortedSet) => Payload::Scored { name, score: value },

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use super::resolve::{RedisType, ResolvedKey};
 use super::table::{Element, Table};
 use crate::version::counter::IncrementRun;
+use crate::version::sorted::MapBuilder;
 use crate::version::{Dot, Payload, Sibling, SiblingSet, SortedMap};
 
 /// The index of a key's latest record, if that has fields or members.
@@ -59,7 +60,7 @@ impl IndexCache {
     pub fn completed(mut self, set: &SiblingSet, now_ms: u64, scans: bool) -> Self {
         self.refresh(set, &set.resolve(now_ms), now_ms);
         if let Some(index) = &self.0 {
-            (index.kind == RedisType::SortedSet).then(|| index.table.by_score(None));
+            (index.kind == RedisType::SortedSet).then(|| index.table.by_score());
             scans.then(|| index.table.by_hash());
         }
         self
@@ -122,17 +123,28 @@ impl ElementIndex {
 
     fn build(set: &SiblingSet, kind: RedisType, resolved: &ResolvedKey<'_>, now_ms: u64) -> Self {
         let siblings = set.siblings().iter().filter_map(Entry::from_sibling);
-        let entries = Vec::from_iter(siblings.chain(set.increments().runs().map(Entry::Run)));
-        let hidden = entries.iter().filter(|entry| entry.is_hidden(resolved));
-        let hidden = hidden.map(|entry| (entry.dot(), ())).collect();
-        let mut named =
-            Vec::from_iter(entries.iter().filter_map(|one| Some((&one.name()?[..], one))));
-        named.sort_by_key(|(name, _)| *name);
-        let elements = named.chunk_by(|a, b| a.0 == b.0).filter_map(|same| {
-            let element = element(same.iter().map(|(_, entry)| **entry), resolved)?;
-            Some((same[0].1.name()?.clone(), element))
+        let (mut hidden, mut named) = (Vec::new(), Vec::with_capacity(set.siblings().len()));
+        siblings.chain(set.increments().runs().map(Entry::Run)).for_each(|entry| {
+            hidden.extend(entry.is_hidden(resolved).then(|| (entry.dot(), ())));
+            named.extend(entry.name().map(|name| (name, entry)));
         });
-        Self { set: set.clone(), now_ms, kind, table: Table::new(elements.collect()), hidden }
+        let mut order =
+            Vec::from_iter(named.iter().map(|(name, entry)| ((prefix(name), *name), entry)));
+        order.sort_unstable_by_key(|(name, _)| *name);
+        let mut elements = MapBuilder::new(order.len());
+        for same in order.chunk_by(|a, b| a.0 == b.0) {
+            let ((_, name), _) = same[0];
+            if let Some(element) = element(same.iter().map(|(_, entry)| **entry), resolved) {
+                elements.push(name.clone(), element);
+            }
+        }
+        Self {
+            set: set.clone(),
+            now_ms,
+            kind,
+            table: Table::new(elements.finish()),
+            hidden: hidden.into(),
+        }
     }
 
     fn updated(
@@ -176,8 +188,16 @@ impl ElementIndex {
     }
 }
 
+/// Returns a number that orders most names without a look at their bytes.
+fn prefix(name: &[u8]) -> u128 {
+    let (mut bytes, length) = ([0; 16], name.len().min(16));
+    bytes[..length].copy_from_slice(&name[..length]);
+    u128::from_be_bytes(bytes)
+}
+
 /// Combines the entries of one name: the newest text, plus all increments. Returns `None` if none
 /// is visible.
+#[inline(always)]
 fn element<'a>(
     entries: impl Iterator<Item = Entry<'a>>,
     resolved: &ResolvedKey<'_>,

@@ -40,15 +40,6 @@ fn hashed(name: &Bytes) -> (u64, Bytes) {
     ((xxh3_64(name) >> 33).max(1), name.clone())
 }
 
-fn reorder(order: &mut ScoreOrder, name: &Bytes, old: Option<&Element>, new: Option<&Element>) {
-    if let Some(old) = old {
-        order.remove(&(old.cell.score(), name.clone()));
-    }
-    if let Some(new) = new {
-        order.insert((new.cell.score(), name.clone()), ());
-    }
-}
-
 impl Table {
     pub fn new(by_name: SortedMap<Bytes, Element>) -> Self {
         let bytes = by_name.iter().map(|(name, element)| size(name, element)).sum();
@@ -63,25 +54,13 @@ impl Table {
         self.bytes
     }
 
-    /// If this table is a changed clone of `origin`, that one is sorted, so that its other clones
-    /// need not be.
-    pub fn by_score(&self, origin: Option<&Self>) -> &ScoreOrder {
+    pub fn by_score(&self) -> &ScoreOrder {
         self.by_score.get_or_init(|| {
-            let Some(origin) = origin else {
-                let members = self.by_name.iter().map(|(name, one)| (one.cell.score(), name));
-                let mut members = Vec::from_iter(members);
-                // The sort is stable, so equal scores stay in the order of their names.
-                members.sort_by_key(|(score, _)| *score);
-                return members
-                    .into_iter()
-                    .map(|(score, name)| ((score, name.clone()), ()))
-                    .collect();
-            };
-            let mut order = origin.by_score(None).clone();
-            for (name, old, new) in origin.by_name.diff(&self.by_name) {
-                reorder(&mut order, name, old, new);
-            }
-            order
+            let members = self.by_name.iter().map(|(name, one)| (one.cell.score(), name));
+            let mut members = Vec::from_iter(members);
+            // The sort is stable, so equal scores stay in the order of their names.
+            members.sort_by_key(|(score, _)| *score);
+            members.into_iter().map(|(score, name)| ((score, name.clone()), ())).collect()
         })
     }
 
@@ -93,21 +72,24 @@ impl Table {
         (!by_score || self.by_score.get().is_some()) && (!by_hash || self.by_hash.get().is_some())
     }
 
-    /// Sets or removes an element, and returns whether it existed.
-    pub fn set(&mut self, name: &Bytes, new: Option<Element>) -> bool {
-        if let Some(order) = self.by_score.get_mut() {
-            reorder(order, name, self.by_name.get(name), new.as_ref());
-        }
-        match self.by_hash.get_mut() {
-            Some(order) if new.is_none() => _ = order.remove(&hashed(name)),
-            Some(order) if !self.by_name.contains_key(name) => _ = order.insert(hashed(name), ()),
-            _ => {}
-        }
+    /// Sets or removes an element.
+    pub fn set(&mut self, name: &Bytes, new: Option<Element>) {
+        let exists = new.is_some();
+        let score = self.by_score.get().and(new.as_ref()).map(|new| new.cell.score());
         self.bytes += new.as_ref().map_or(0, |new| size(name, new));
         let old = match new {
             Some(new) => self.by_name.insert(name.clone(), new),
             None => self.by_name.remove(name),
         };
-        old.inspect(|old| self.bytes -= size(name, old)).is_some()
+        self.bytes -= old.as_ref().map_or(0, |old| size(name, old));
+        if let Some(order) = self.by_score.get_mut() {
+            old.iter().for_each(|old| _ = order.remove(&(old.cell.score(), name.clone())));
+            score.into_iter().for_each(|score| _ = order.insert((score, name.clone()), ()));
+        }
+        match self.by_hash.get_mut() {
+            Some(order) if !exists => _ = order.remove(&hashed(name)),
+            Some(order) if old.is_none() => _ = order.insert(hashed(name), ()),
+            _ => {}
+        }
     }
 }

@@ -52,7 +52,7 @@ pub mod set;
 pub mod shape;
 pub mod sibling;
 mod siblings;
-mod sorted;
+pub(crate) mod sorted;
 pub(crate) mod timeline;
 pub mod token;
 pub mod version_vector;

@@ -22,6 +22,7 @@ pub enum CodecError {
 }
 
 /// Appends a number in LEB128.
+#[inline]
 pub(crate) fn put_number(out: &mut Vec<u8>, mut number: u64) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
@@ -155,6 +156,7 @@ impl<'a> Reader<'a> {
         Ok(Self { rest: self.take(length, item)?, ..*self })
     }
 
+    #[inline(always)]
     pub(crate) fn value(&mut self, item: &'static str) -> Result<Bytes, CodecError> {
         let length = self.count(item, 1)?;
         let bytes = self.take(length, item)?;

@@ -256,16 +256,22 @@ impl SiblingSet {
             return own.retain(|dot| !other.is_superseded(dot));
         }
         let superseded = |(dot, _): (&Dot, &Sibling)| other.is_superseded(dot).then_some(*dot);
-        let dots: Vec<Dot> =
-            if own.resembles(&other.siblings) || other.context.range_count() > own.len() {
-                own.beyond(&other.siblings).filter_map(superseded).collect()
-            } else {
-                let covered = other
-                    .context
-                    .ranges()
-                    .flat_map(|(first, last)| own.range(first..=first.actor.dot(last)));
-                covered.filter_map(superseded).collect()
-            };
+        let dots: Vec<Dot> = if own.resembles(&other.siblings)
+            || other.context.range_count() > own.len()
+        {
+            own.beyond(&other.siblings).filter_map(superseded).collect()
+        } else {
+            let mut dots = Vec::new();
+            for (first, last) in other.context.ranges() {
+                match first.count == last {
+                    true => dots.extend(own.get(&first).and_then(|one| superseded((&first, one)))),
+                    false => {
+                        dots.extend(own.range(first..=first.actor.dot(last)).filter_map(superseded))
+                    }
+                }
+            }
+            dots
+        };
         own.remove_all(&dots);
     }
 

@@ -4,6 +4,7 @@
 //! a small map, like the one sibling of most keys, is a plain vector. A clone shares all other
 //! nodes, and a change copies only the path to its entry.
 
+mod builder;
 mod diff;
 mod iter;
 mod node;
@@ -17,6 +18,7 @@ use std::ops::{Bound, Index, Range, RangeBounds};
 
 use smallvec::SmallVec;
 
+pub(crate) use builder::MapBuilder;
 pub use iter::Iter;
 use node::Node;
 pub use node::Summary;

@@ -112,6 +112,7 @@ impl Reader<'_> {
         Ok(SiblingHeader { timestamp, expires_ms, flags })
     }
 
+    #[inline(always)]
     pub(crate) fn sibling(&mut self, version: u8) -> Result<Sibling, CodecError> {
         let timestamp = Timestamp(self.fixed("a stamp")?);
         let flags = self.byte("a sibling's flags")?;

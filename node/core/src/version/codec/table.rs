@@ -21,6 +21,7 @@ use crate::version::counter::{Counter, Folded, IncrementRun, Increments};
 use crate::version::dot::{Actor, Dot};
 use crate::version::reader::{CodecError, Reader, bounded_vec, put_dot, put_number};
 use crate::version::set::SiblingSet;
+use crate::version::sorted::MapBuilder;
 use crate::version::timeline::{TIMELINE_VERSION, Timeline};
 use crate::version::version_vector::Context;
 
@@ -120,17 +121,17 @@ pub(crate) fn read_set(reader: &mut Reader<'_>, version: u8) -> Result<SiblingSe
         if has_timeline { Timeline::read_head(reader)? } else { Timeline::default() };
     let (context, actors) = read_rows(reader)?;
     let count = reader.count("siblings", SIBLING_MIN_BYTES)?;
-    let mut siblings = bounded_vec(count);
+    let mut siblings = MapBuilder::new(count);
     for _ in 0..count {
         let dot = dot(reader, &actors)?;
-        if siblings.last().is_some_and(|(last, _)| *last >= dot) {
+        if siblings.last_key() >= Some(&dot) {
             return Err(CodecError::NotCanonical("siblings are not in order"));
         }
-        siblings.push((dot, reader.sibling(version)?));
+        siblings.push(dot, reader.sibling(version)?);
     }
     let increments = read_increments(reader, &actors)?;
     let uncovered = CodecError::NotCanonical("a stored dot is not in the causal context");
-    let set = SiblingSet::from_parts(context, siblings.into())
+    let set = SiblingSet::from_parts(context, siblings.finish())
         .and_then(|set| set.with_increments(increments));
     let set = set.ok_or(uncovered)?;
     if has_timeline {

@@ -58,7 +58,7 @@ impl<K, V, S> Child<K, V, S> {
 }
 
 impl<K: Ord + Clone, V: Clone, S: Clone> Child<K, V, S> {
-    fn new(node: Node<K, V, S>) -> Self {
+    pub fn new(node: Node<K, V, S>) -> Self {
         let (first, len) = (node.first_key().clone(), node.len());
         Self {
             first,
@@ -158,10 +158,10 @@ impl<K, V, S> Node<K, V, S> {
     pub fn partition_point(&self, is_before: &impl Fn(&K) -> bool) -> usize {
         let (mut node, mut rank) = (self, 0);
         while let Self::Branch(children) = node {
-            let at = children.partition_point(|child| is_before(&child.first)).saturating_sub(1);
+            let at = count_leading(children, |child| is_before(&child.first)).saturating_sub(1);
             (node, rank) = (children[at].node(), rank + total_len(&children[..at]));
         }
-        rank + node.entries().partition_point(|(key, _)| is_before(key))
+        rank + count_leading(node.entries(), |(key, _)| is_before(key))
     }
 
     #[inline]
@@ -174,7 +174,7 @@ impl<K, V, S> Node<K, V, S> {
             node = children[child_for(children, key)].node();
         }
         let entries = node.entries();
-        entries[..entries.partition_point(|(other, _)| other <= key)].last()
+        entries[..count_leading(entries, |(other, _)| other <= key)].last()
     }
 }
 
@@ -218,7 +218,7 @@ impl<K, V, S: Summary<K, V>> Node<K, V, S> {
 impl<K: Ord + Clone, V: Clone, S: Clone> Node<K, V, S> {
     pub fn insert(&mut self, key: K, value: V) -> Option<V> {
         match self {
-            Self::Leaf(entries) => match entries.binary_search_by(|(other, _)| other.cmp(&key)) {
+            Self::Leaf(entries) => match position(entries, &key) {
                 Ok(at) => Some(std::mem::replace(&mut entries[at].1, value)),
                 Err(at) => {
                     // Doubling would leave a large map half empty.
@@ -241,7 +241,7 @@ impl<K: Ord + Clone, V: Clone, S: Clone> Node<K, V, S> {
     pub fn remove(&mut self, key: &K) -> Option<V> {
         match self {
             Self::Leaf(entries) => {
-                let at = entries.binary_search_by(|(other, _)| other.cmp(key)).ok()?;
+                let at = position(entries, key).ok()?;
                 Some(entries.remove(at).1)
             }
             Self::Branch(children) => {
@@ -274,7 +274,7 @@ impl<K: Ord + Clone, V: Clone, S: Clone> Node<K, V, S> {
     }
 
     /// Splits a child that is too wide, or joins one that is too narrow with its neighbour.
-    fn rebalance(children: &mut Vec<Child<K, V, S>>, at: usize) {
+    pub fn rebalance(children: &mut Vec<Child<K, V, S>>, at: usize) {
         let replaced = match children[at].node().width() {
             WIDTH_MIN..=WIDTH_MAX => return,
             ..WIDTH_MIN => at.max(1) - 1..at.max(1) + 1,
@@ -315,5 +315,24 @@ fn total_len<K, V, S>(children: &[Child<K, V, S>]) -> usize {
 }
 
 fn child_for<K: Ord, V, S>(children: &[Child<K, V, S>], key: &K) -> usize {
-    children.partition_point(|child| child.first <= *key).saturating_sub(1)
+    count_leading(children, |child| child.first <= *key).saturating_sub(1)
+}
+
+fn position<K: Ord, V>(entries: &[(K, V)], key: &K) -> Result<usize, usize> {
+    let at = count_leading(entries, |(other, _)| other < key);
+    if entries.get(at).is_some_and(|(other, _)| other == key) { Ok(at) } else { Err(at) }
+}
+
+/// Like `partition_point`, whose every step would wait for the cache miss of the one before. Here
+/// the processor loads several items at once.
+#[inline]
+fn count_leading<T>(items: &[T], is_before: impl Fn(&T) -> bool) -> usize {
+    const STRIDE: usize = if cfg!(test) { 2 } else { 4 };
+    let mut count = 0;
+    for step in [STRIDE, 1] {
+        while items.get(count + step - 1).is_some_and(&is_before) {
+            count += step;
+        }
+    }
+    count
 }

@@ -70,6 +70,15 @@ proptest! {
 }
 
 #[test]
+fn built_map_is_balanced_at_every_length() {
+    for length in 0..100 {
+        let mut builder = MapBuilder::new(length.into());
+        (0..length).for_each(|key| builder.push(key, key));
+        assert_same(&builder.finish(), &(0..length).zip(0..).collect(), length);
+    }
+}
+
+#[test]
 fn diff_with_a_clone_compares_only_the_changed_leaves() {
     #[derive(Clone)]
     struct Counted<'a>(&'a Cell<usize>);
