@@ -1,6 +1,6 @@
 """The cost of commands by the size of their hash, sorted set or list, for `tests/run bench sizes`.
 
-It measures their CPU time on five nodes, and then their throughput on one node beside Kvrocks.
+It measures their CPU time on cached keys and on others, and then their throughput on one node beside Kvrocks.
 """
 
 import argparse
@@ -22,6 +22,7 @@ RANDOM = "__rand_int__"
 # For each workload, the command that fills its key, and the commands that the clients share. `#` is the size less one.
 WORKLOADS = {
     "HSET": ("HSET", [f"HSET key {RANDOM} 1"]),
+    "SADD": ("SADD", [f"SADD key {RANDOM}"]),
     "ZADD": ("ZADD", [f"ZADD key {RANDOM} {RANDOM}"]),
     "top ten": ("ZADD", ["ZREVRANGE key 0 9 WITHSCORES"]),
     "ZRANK": ("ZADD", [f"ZRANK key {RANDOM}"]),
@@ -54,6 +55,8 @@ COSTS = {
 UNDO = {"LPUSH": "RPOP key", "RPOP": "LPUSH key @"}
 ROUND = 50
 COST_SIZES = (100, 100_000)
+# Hashes of these sizes, with so many fields in all that they fill this cache four times.
+COLD_SIZES, COLD_FIELDS, COLD_CACHE = (1_000, 20_000), 320_000, "32MiB"
 
 
 def encode(words):
@@ -102,6 +105,14 @@ def rate(server, commands, size, clients, seconds):
         requests = int(requests * min(20, max(2, seconds / (time.monotonic() - began))))
 
 
+def threads(cluster):
+    return [path for pid, _ in cluster.processes() for path in glob.glob(f"/proc/{pid}/task/*/schedstat")]
+
+
+def processor_ns(paths):
+    return sum(int(Path(path).read_text().split()[0]) for path in paths)
+
+
 class Caller:
     """One client of one key, which adds up the CPU time of all nodes."""
 
@@ -112,15 +123,12 @@ class Caller:
         # The first owner grants the lease and saves a message, so all owners take turns.
         ports = [cluster.port + node for node in range(NODES) if (ids[node] in owners) == through_owner]
         self.files = [socket.create_connection(("127.0.0.1", port), 60).makefile("rwb") for port in ports]
-        self.threads = [path for pid, _ in cluster.processes() for path in glob.glob(f"/proc/{pid}/task/*/schedstat")]
+        self.threads = threads(cluster)
         self.key, self.size, self.calls = key, size, 0
-
-    def processor_ns(self):
-        return sum(int(Path(path).read_text().split()[0]) for path in self.threads)
 
     def round(self, command):
         """Returns the microseconds per command."""
-        before = self.processor_ns()
+        before = processor_ns(self.threads)
         for _ in range(ROUND):
             element = f"{random.randrange(self.size):012}"
             values = {"key": self.key, "@": element, "%": self.calls, "LIMITER": LIMITER, "SIZE": self.size}
@@ -131,7 +139,7 @@ class Caller:
                 raise SystemExit(f"{command} failed: {reply!r}")
             if reply.startswith(b"$"):
                 file.readline()
-        return (self.processor_ns() - before) / ROUND / 1000
+        return (processor_ns(self.threads) - before) / ROUND / 1000
 
 
 def print_costs(program, rounds):
@@ -155,6 +163,25 @@ def print_costs(program, rounds):
     table(f"CPU time per command on {NODES} nodes, in µs (ratio), by the nodes that the client uses", header, rows)
 
 
+def print_cold_costs(program, before, rounds):
+    rows = []
+    for size in COLD_SIZES:
+        keys, requests, costs = COLD_FIELDS // size, rounds * ROUND, {"HGET": [], "HSET": []}
+        for binary in filter(None, [program, before]):
+            # An earlier release may not know this setting.
+            cache = f"--set redis.collection_cache_bytes={COLD_CACHE}" if binary == program else ""
+            with Server([binary, *f"dev --nodes 3 --base-port {BASE_PORT} --keep FOLDER {cache}".split()], BASE_PORT + 300) as cluster:
+                for key in range(keys):
+                    fill(cluster, "HSET", size, f"{key:012}")
+                for command in f"HGET {RANDOM} {RANDOM}", f"HSET {RANDOM} {RANDOM} 2":
+                    began = processor_ns(threads(cluster))
+                    run_clients(cluster, [command], keys, 1, requests)
+                    costs[command[:4]].append((processor_ns(threads(cluster)) - began) / requests / 1000)
+        for name, (now, *earlier) in costs.items():
+            rows.append([f"{name}, {size:,}", f"{now:,.0f}" + "".join(f" ({now / old:.1f})" for old in earlier)])
+    table("CPU time per command on 3 nodes, with keys of four times the cache", ["Elements", "µs (ratio to --before)"], rows)
+
+
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--kvasir", required=True, help="the program")
@@ -162,11 +189,14 @@ def main():
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), metavar="NAME")
     parser.add_argument("--seconds", type=float, default=1, help="the length of a measurement")
     parser.add_argument("--rounds", type=int, default=40, help=f"of {ROUND} commands, for the CPU time")
-    parser.add_argument("--only", choices=["cpu", "throughput"])
+    parser.add_argument("--only", choices=["cpu", "cold", "throughput"])
+    parser.add_argument("--before", metavar="FILE", help="an earlier program, to compare the cost of cold keys")
     options = parser.parse_args()
-    if options.only != "throughput":
+    if options.only in (None, "cpu"):
         print_costs(options.kvasir, options.rounds)
-    if options.only == "cpu":
+    if options.only in (None, "cold"):
+        print_cold_costs(options.kvasir, options.before, options.rounds)
+    if options.only in ("cpu", "cold"):
         return
     throughput, latency = [], []
     for name in options.workloads:
