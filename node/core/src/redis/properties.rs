@@ -106,7 +106,8 @@ fn merges_if(merges: bool) -> Consistency {
 }
 
 impl KeyCommand {
-    #[inline]
+    /// Inlined, so that each caller computes only the part that it needs.
+    #[inline(always)]
     pub fn properties(&self) -> Properties<'_> {
         let is_blind = self.condition == Condition::Always && !self.return_value;
         let mut properties = match &self.op {

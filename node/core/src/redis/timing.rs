@@ -41,8 +41,7 @@ impl WriteTiming {
 
     /// Like [`Self::from_read`], given `entries` that include all expired ones.
     pub(super) fn from_entries(read: &SiblingSet, entries: &Entries<'_>, now_ms: u64) -> Self {
-        let times = ReadTimes::from_read(read, entries, now_ms);
-        Self { read: (times != ReadTimes::default()).then(|| times.into()) }
+        Self { read: ReadTimes::from_read(read, entries, now_ms) }
     }
 
     /// For a write that only changes or repeats the TTL.
@@ -134,13 +133,15 @@ impl WriteTiming {
 }
 
 impl ReadTimes {
-    fn from_read(read: &SiblingSet, entries: &Entries<'_>, now_ms: u64) -> Self {
+    /// Returns `None` if the key has neither a deadline nor a past expiry.
+    fn from_read(read: &SiblingSet, entries: &Entries<'_>, now_ms: u64) -> Option<Box<Self>> {
         let expiries = read.expiries(now_ms);
         let deadline = expiries.current().and_then(|ttl| Some((ttl.rank.dot, ttl.deadline_ms?)));
-        let mut times = Self { deadline, ..Self::default() };
+        let new = || Box::new(Self { deadline, ..Self::default() });
         let Some(expiry) = expiries.to_past_expiry().filter(|expiry| expiry.at_ms > 0) else {
-            return times;
+            return deadline.map(|_| new());
         };
+        let mut times = new();
         // The write replaces expired TTL entries with a tombstone that has their highest timestamp.
         // Record the expiry with that timestamp too, since a later tombstone would cancel it.
         let is_replaced = |(dot, sibling): &(&Dot, &Sibling)| {
@@ -156,7 +157,7 @@ impl ReadTimes {
             (expired_count >= run.first.count).then_some((run.first.actor, lane))
         });
         times.timeline.lanes = expired.collect();
-        times
+        Some(times)
     }
 }
 

@@ -239,9 +239,9 @@ pub(crate) fn put_context(out: &mut Vec<u8>, context: &Context) {
     for (actor, count) in context.vector() {
         put_dot(out, &actor.dot(count));
     }
-    put_number(out, context.cloud().count() as u64);
-    for dot in context.cloud() {
-        put_dot(out, &dot);
+    put_number(out, context.runs().map(|(first, last)| last - first.count + 1).sum());
+    for (first, last) in context.runs() {
+        (first.count..=last).for_each(|count| put_dot(out, &first.actor.dot(count)));
     }
 }
 

@@ -146,46 +146,62 @@ fn to_run<'a>((first, (last, counter)): (&Dot, &'a (u64, Counter))) -> Increment
 
 /// The increments that have not been superseded. Adjacent runs of the same counter are coalesced.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct Increments {
-    pub(super) runs: SortedMap<Dot, (u64, Counter), RunSummary>,
+pub struct Increments(
+    /// `None` if there are no runs. Boxed, since every record would otherwise pay for moving it.
+    Option<Box<IndexedRuns>>,
+);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+struct IndexedRuns {
+    runs: RunMap,
     index: LazyIndex,
 }
 
+type RunMap = SortedMap<Dot, (u64, Counter), RunSummary>;
+
 impl Increments {
     pub const fn new() -> Self {
-        Self { runs: SortedMap::new(), index: LazyIndex::new() }
+        Self(None)
     }
 
     /// The runs must be disjoint and coalesced.
-    pub(super) fn from_canonical(
-        runs: impl Into<SortedMap<Dot, (u64, Counter), RunSummary>>,
-    ) -> Self {
-        Self { runs: runs.into(), index: LazyIndex::new() }
+    pub(super) fn from_canonical(runs: impl Into<RunMap>) -> Self {
+        let runs = Some(runs.into()).filter(|runs| !runs.is_empty());
+        Self(runs.map(|runs| IndexedRuns { runs, index: LazyIndex::default() }.into()))
+    }
+
+    #[inline]
+    pub(super) fn map(&self) -> &RunMap {
+        self.0.as_ref().map_or(const { &RunMap::new() }, |all| &all.runs)
+    }
+
+    pub(super) fn into_map(self) -> RunMap {
+        self.0.map(|all| all.runs).unwrap_or_default()
     }
 
     pub fn is_empty(&self) -> bool {
-        self.runs.is_empty()
+        self.0.is_none()
     }
 
     pub(crate) fn summary(&self) -> RunSummary {
-        self.runs.summary()
+        self.map().summary()
     }
 
     /// Returns all runs in the order of their dots.
     pub fn runs(&self) -> impl ExactSizeIterator<Item = IncrementRun<'_>> + '_ {
-        self.runs.iter().map(to_run)
+        self.map().iter().map(to_run)
     }
 
     pub fn run_starting_at(&self, first: Dot) -> Option<IncrementRun<'_>> {
-        self.runs.get(&first).map(|run| to_run((&first, run)))
+        self.map().get(&first).map(|run| to_run((&first, run)))
     }
 
     pub fn runs_with_target(&self, target: Target) -> impl Iterator<Item = IncrementRun<'_>> {
-        self.runs.search(move |summary| summary.has(target)).map(to_run)
+        self.map().search(move |summary| summary.has(target)).map(to_run)
     }
 
     pub fn runs_on(&self, lane: Actor) -> impl DoubleEndedIterator<Item = IncrementRun<'_>> {
-        self.runs.range(lane.dot(0)..=lane.dot(u64::MAX)).map(to_run)
+        self.map().range(lane.dot(0)..=lane.dot(u64::MAX)).map(to_run)
     }
 
     /// Returns the runs of one counter, in the order of their dots.
@@ -208,12 +224,14 @@ impl Increments {
     /// Returns `None` if there are so few runs that a scan is quicker.
     fn index(&self) -> Option<&LaneIndex> {
         let runs = || self.runs().map(|run| (run.counter.name_hash(), run.first));
-        (!self.runs.is_small()).then(|| self.index.get_or_build(runs))
+        self.0.as_ref().filter(|all| !all.runs.is_small()).map(|all| all.index.get_or_build(runs))
     }
 
     /// Takes over the index of an equal value, so that it need not be built again.
     pub(super) fn adopt_index(&mut self, equal: &Self) {
-        self.index.clone_from(&equal.index);
+        if let (Some(own), Some(equal)) = (&mut self.0, &equal.0) {
+            own.index.clone_from(&equal.index);
+        }
     }
 
     /// Returns at least the runs that `other` does not have too.
@@ -221,17 +239,17 @@ impl Increments {
         &'a self,
         other: &'a Self,
     ) -> impl Iterator<Item = IncrementRun<'a>> {
-        self.runs.beyond(&other.runs).map(to_run)
+        self.map().beyond(other.map()).map(to_run)
     }
 
     /// Returns the first dots of the runs that are not the same in `other`, in either direction.
     pub fn diff<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Dot> {
-        self.runs.diff(&other.runs).map(|(first, ..)| *first)
+        self.map().diff(other.map()).map(|(first, ..)| *first)
     }
 
     /// Adds a run, none of whose dots may be present yet.
     pub fn add(&mut self, IncrementRun { mut first, mut last, counter }: IncrementRun<'_>) {
-        if let Some(before) = self.runs.floor(&first).map(to_run)
+        if let Some(before) = self.map().floor(&first).map(to_run)
             && before.first.actor.dot(before.last) == first.actor.dot(first.count - 1)
             && before.counter == counter
         {
@@ -242,8 +260,9 @@ impl Increments {
             last = after.last;
             self.remove(next);
         }
-        if self.runs.insert(first, (last, counter.clone())).is_none()
-            && let Some(index) = self.index.get_mut()
+        let all = self.0.get_or_insert_default();
+        if all.runs.insert(first, (last, counter.clone())).is_none()
+            && let Some(index) = all.index.get_mut()
         {
             index.add(counter.name_hash(), first);
         }
@@ -251,14 +270,16 @@ impl Increments {
 
     /// Removes the run that starts at `first`.
     pub(crate) fn remove(&mut self, first: Dot) {
-        if let Some(((_, counter), index)) = self.runs.remove(&first).zip(self.index.get_mut()) {
+        let Some(all) = &mut self.0 else { return };
+        if let Some(((_, counter), index)) = all.runs.remove(&first).zip(all.index.get_mut()) {
             index.remove(counter.name_hash(), first);
         }
+        self.0.take_if(|all| all.runs.is_empty());
     }
 
     /// Forgets the absorbed runs that are no longer in the record's `context`.
     pub(super) fn forget_pruned(&mut self, context: &Context) {
-        for (first, (last, counter)) in self.runs.clone().search(|summary| summary.absorbed > 0) {
+        for (first, (last, counter)) in self.map().clone().search(|summary| summary.absorbed > 0) {
             let mut counter = counter.clone();
             if let Some(folded) = &mut counter.folded {
                 folded.absorbed.retain(|(first, _)| context.covers(first));
@@ -270,9 +291,9 @@ impl Increments {
 
     /// Returns the runs that have any of the dots from `first` to count `last`.
     fn overlapping(&self, first: Dot, last: u64) -> impl Iterator<Item = IncrementRun<'_>> {
-        let before = self.runs.floor(&first).map(to_run);
+        let before = self.map().floor(&first).map(to_run);
         let before = before.filter(|run| run.first.actor.dot(run.last) >= first);
-        self.runs.range(before.map_or(first, |run| run.first)..=first.actor.dot(last)).map(to_run)
+        self.map().range(before.map_or(first, |run| run.first)..=first.actor.dot(last)).map(to_run)
     }
 
     /// Returns the stored runs, clipped to the dots from `first` to count `last`.
@@ -282,13 +303,12 @@ impl Increments {
 
     /// Whether any run starts between `first` and `last`, inclusive.
     pub fn has_run_in(&self, first: Dot, last: Dot) -> bool {
-        self.runs.floor(&last).is_some_and(|(dot, _)| *dot >= first)
+        self.map().floor(&last).is_some_and(|(dot, _)| *dot >= first)
     }
 
     /// Merges the increments of another replica, given both contexts, and returns whether they
     /// changed. A dot stays if both have it, or if one has it and the other's context does not
-    /// cover it. Only
-    /// the runs that differ, or that the other context touches, are visited.
+    /// cover it. Only the runs that differ, or that the other context touches, are visited.
     pub(super) fn merge_in(
         &mut self,
         context: &Context,
@@ -300,14 +320,15 @@ impl Increments {
         }
         let is_disputed =
             |run: &IncrementRun<'_>| other.within(run.first, run.last).next() != Some(*run);
-        let mut touched: SmallVec<[_; 2]> =
-            if self.runs.resembles(&other.runs) || other_context.range_count() > self.runs.len() {
-                self.runs_beyond(other).filter(is_disputed).collect()
-            } else {
-                let touched =
-                    other_context.ranges().flat_map(|(first, last)| self.overlapping(first, last));
-                touched.filter(is_disputed).collect()
-            };
+        let mut touched: SmallVec<[_; 2]> = if self.map().resembles(other.map())
+            || other_context.range_count() > self.map().len()
+        {
+            self.runs_beyond(other).filter(is_disputed).collect()
+        } else {
+            let touched =
+                other_context.ranges().flat_map(|(first, last)| self.overlapping(first, last));
+            touched.filter(is_disputed).collect()
+        };
         touched.sort_unstable_by_key(|run| run.first);
         touched.dedup_by_key(|run| run.first);
         let mut merged = Self::new();

@@ -57,7 +57,7 @@ impl SiblingSet {
             hash_sum(&self.context.vector),
             hash_sum(&self.context.cloud),
             hash_sum(&self.siblings),
-            hash_sum(&self.increments.runs),
+            hash_sum(self.increments.map()),
             hash_sum(&self.timeline().lanes),
             hash_sum(&self.timeline().ttls),
         ];

@@ -64,9 +64,14 @@ impl Outranked {
 impl SiblingSet {
     /// Returns the sibling with the highest (timestamp, dot), which may be a tombstone or expired.
     pub fn top(&self) -> Option<(Dot, &Sibling)> {
-        let unnamed = self.siblings().unnamed().map(|(dot, sibling)| sibling.rank(*dot));
-        let dot = unnamed.max().max(self.siblings().summary().newest_named)?.dot;
-        Some((dot, &self.siblings()[&dot]))
+        let named = self.siblings().summary().newest_named;
+        let mut top = named.map(|rank| (rank.dot, &self.siblings()[&rank.dot]));
+        for (dot, sibling) in self.siblings().unnamed() {
+            if top.is_none_or(|(top_dot, top)| top.rank(top_dot) < sibling.rank(*dot)) {
+                top = Some((*dot, sibling));
+            }
+        }
+        top
     }
 
     /// Returns the timestamp for a write that covers all these siblings: `timestamp`, raised above

@@ -81,7 +81,8 @@ impl SiblingSet {
             }
             Ok(())
         })?;
-        new.increments = Increments::from_canonical(read_flat_map(reader, self.increments.runs)?);
+        new.increments =
+            Increments::from_canonical(read_flat_map(reader, self.increments.into_map())?);
         timeline.lanes = read_flat_map(reader, lanes)?;
         timeline.ttls = read_map(reader, ttls.clone(), |reader, dot, ttl| {
             let base = match reader.byte("a TTL")? {
@@ -114,7 +115,7 @@ impl PatchWriter {
             let items = sibling.payload.positioned_items();
             items.map_or(Some(()), |items| writer.put_flat_map(old.newest_list(), items))
         })?;
-        self.put_flat_map(&old.increments.runs, &new.increments.runs)?;
+        self.put_flat_map(old.increments.map(), new.increments.map())?;
         self.put_flat_map(&old.timeline().lanes, &new.timeline().lanes)?;
         self.put_map(&old.timeline().ttls, &new.timeline().ttls, |writer, dot: &Dot, ttl| {
             let earlier = old.timeline().ttls.get(dot).map(|old| &old.seen);

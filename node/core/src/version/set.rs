@@ -40,6 +40,9 @@ pub struct SiblingSet {
     is_large: bool,
 }
 
+// A request moves sets dozens of times. Above this size, each move would be a call of `memcpy`.
+const _: () = assert!(size_of::<SiblingSet>() <= 128);
+
 impl SiblingSet {
     pub const fn new() -> Self {
         Self {

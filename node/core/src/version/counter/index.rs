@@ -63,10 +63,6 @@ impl LaneIndex {
 pub(super) struct LazyIndex(OnceLock<Arc<LaneIndex>>);
 
 impl LazyIndex {
-    pub const fn new() -> Self {
-        Self(OnceLock::new())
-    }
-
     /// `runs` yields the name hash and first dot of each run, in the order of dots.
     pub fn get_or_build<I: Iterator<Item = (u64, Dot)>>(
         &self,

@@ -31,6 +31,7 @@ impl<K: Ord + Clone, V: Clone, S: Clone> MapBuilder<K, V, S> {
         let (last, mut leaves, mut root) = (self.full.len(), self.full, Node::Leaf(self.leaf));
         if last > 0 {
             leaves.push(Child::new(root));
+            let mut leaves = leaves.into();
             Node::rebalance(&mut leaves, last);
             root = Node::Branch(leaves);
             root.fix_root();

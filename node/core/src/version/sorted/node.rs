@@ -22,7 +22,8 @@ pub trait Summary<K, V>: Copy + Default {
 #[derive(Clone)]
 pub(super) enum Node<K, V, S> {
     Leaf(Vec<(K, V)>),
-    Branch(Vec<Child<K, V, S>>),
+    /// Not a vector, so that the node is no larger than one.
+    Branch(Box<[Child<K, V, S>]>),
 }
 
 #[derive(Clone)]
@@ -264,31 +265,34 @@ impl<K: Ord + Clone, V: Clone, S: Clone> Node<K, V, S> {
     #[cold]
     fn change_height(&mut self) {
         while self.width() > WIDTH_MAX {
-            *self = Self::Branch(std::mem::replace(self, Self::Leaf(Vec::new())).split());
+            *self = Self::Branch(std::mem::replace(self, Self::Leaf(Vec::new())).split().into());
         }
         if let Self::Branch(children) = self
             && children.len() == 1
         {
-            *self = children.remove(0).into_node();
+            *self = std::mem::take(children).into_vec().remove(0).into_node();
         }
     }
 
     /// Splits a child that is too wide, or joins one that is too narrow with its neighbour.
-    pub fn rebalance(children: &mut Vec<Child<K, V, S>>, at: usize) {
+    pub fn rebalance(children: &mut Box<[Child<K, V, S>]>, at: usize) {
         let replaced = match children[at].node().width() {
             WIDTH_MIN..=WIDTH_MAX => return,
             ..WIDTH_MIN => at.max(1) - 1..at.max(1) + 1,
             _ => at..at + 1,
         };
-        let start = replaced.start;
-        let joined = children.drain(replaced).map(Child::into_node).reduce(Self::append);
-        children.splice(start..start, joined.map(Self::split).unwrap_or_default());
+        let (start, mut all) = (replaced.start, std::mem::take(children).into_vec());
+        let joined = all.drain(replaced).map(Child::into_node).reduce(Self::append);
+        all.splice(start..start, joined.map(Self::split).unwrap_or_default());
+        *children = all.into();
     }
 
     fn append(mut self, next: Self) -> Self {
         match (&mut self, next) {
             (Self::Leaf(entries), Self::Leaf(more)) => entries.extend(more),
-            (Self::Branch(children), Self::Branch(more)) => children.extend(more),
+            (Self::Branch(children), Self::Branch(more)) => {
+                *children = std::mem::take(children).into_iter().chain(more).collect()
+            }
             _ => unreachable!("all leaves have the same depth"),
         }
         self
@@ -305,7 +309,10 @@ impl<K: Ord + Clone, V: Clone, S: Clone> Node<K, V, S> {
         }
         match self {
             Self::Leaf(entries) => parts(entries).map(Self::Leaf).map(Child::new).collect(),
-            Self::Branch(children) => parts(children).map(Self::Branch).map(Child::new).collect(),
+            Self::Branch(children) => parts(children.into_vec())
+                .map(|part| Self::Branch(part.into()))
+                .map(Child::new)
+                .collect(),
         }
     }
 }
