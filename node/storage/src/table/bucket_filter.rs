@@ -52,8 +52,11 @@ impl BucketFilterBuilder {
     }
 
     /// Passes each filter entry to `add`, and returns the shift of the finest level.
-    pub(super) fn finish(&self, blocks: u64, mut add: impl FnMut(u64)) -> u32 {
-        let finest = self.finest_shift(blocks);
+    ///
+    /// Large values make the blocks `oversize` times as long as usual. Cells are that much narrower,
+    /// or the scan of each partition between two such values would read one of them.
+    pub(super) fn finish(&self, blocks: u64, oversize: u64, mut add: impl FnMut(u64)) -> u32 {
+        let finest = self.finest_shift(blocks).saturating_sub(oversize.max(1).ilog2());
         let span =
             self.keys.last().zip(self.keys.first()).map_or(0, |(last, first)| last.0 - first.0);
         let mut buckets = Vec::new();
@@ -114,5 +117,22 @@ impl Table {
             return Ok(Some(from..=cell_end(finest, from)));
         }
         Ok(None)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::TableKey;
+
+    #[test]
+    fn cells_leave_out_the_hashes_between_large_values() {
+        let (mut builder, mut entries) = (BucketFilterBuilder::default(), Vec::new());
+        let hashes = [0, 1 << 62, 1 << 63];
+        hashes.iter().for_each(|hash| builder.add(TableKey::new(*hash, b"b", b"k").as_bytes()));
+        let shift = builder.finish(3, 1_000, |entry| entries.push(entry));
+        let is_admitted =
+            |hash: &u64| entries.contains(&BucketHash::new(b"b").filter_entry(shift, *hash));
+        assert!((0..256).map(|partition| partition << 56).filter(is_admitted).eq(hashes));
     }
 }

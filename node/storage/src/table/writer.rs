@@ -214,8 +214,10 @@ impl TableWriter {
         }
         self.finish_partition();
         let data_end = self.offset;
-        let cell_shift =
-            Some(self.bucket_filter.finish(self.blocks, |hash| self.filter.add_hash(hash)));
+        let oversize = self.raw_bytes / (self.blocks * self.options.block_bytes as u64).max(1);
+        let cell_shift = Some(
+            self.bucket_filter.finish(self.blocks, oversize, |hash| self.filter.add_hash(hash)),
+        );
         let (filter_offset, filter_blocks) = self.write_filter()?;
         let index_offset = self.offset;
         for (mut content, end) in std::mem::take(&mut self.partitions)
