@@ -199,7 +199,6 @@ impl GetOutcome {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
-#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub enum WatchOutcome {
     /// The key has a version that the client has not seen.
     Changed(GetOutcome),

@@ -108,6 +108,7 @@ impl Elements {
     }
 
     pub fn by_hash(&self) -> &HashOrder {
+        self.origin.iter().for_each(|index| _ = index.table.by_hash());
         self.table().by_hash()
     }
 
