@@ -165,7 +165,10 @@ impl Scanner {
             VALUE_HARD_MAX_BYTES => format!("{} MiB", VALUE_HARD_MAX_BYTES >> 20),
             bytes => format!("{} by --collection-max-bytes", output::bytes(bytes as u64)),
         };
-        let detail = format!("a {} is limited to {limit}", kind.name());
+        let mut detail = format!("a {} is limited to {limit}", kind.name());
+        if kind != KeyType::String {
+            detail += &format!(", counting {ELEMENT_OVERHEAD_BYTES} more bytes for each element");
+        }
         self.skip(key, kind.name(), bytes, SkipReason::TooLarge, &detail);
     }
 
