@@ -170,7 +170,8 @@ def print_cold_costs(program, before, rounds):
         for binary in filter(None, [program, before]):
             # An earlier release may not know this setting.
             cache = f"--set redis.collection_cache_bytes={COLD_CACHE}" if binary == program else ""
-            with Server([binary, *f"dev --nodes 3 --base-port {BASE_PORT} --keep FOLDER {cache}".split()], BASE_PORT + 300) as cluster:
+            words = f"dev --nodes 3 --base-port {BASE_PORT} --keep FOLDER {cache}"
+            with Server([binary, *words.split()], BASE_PORT + 300) as cluster:
                 for key in range(keys):
                     fill(cluster, "HSET", size, f"{key:012}")
                 for command in f"HGET {RANDOM} {RANDOM}", f"HSET {RANDOM} {RANDOM} 2":

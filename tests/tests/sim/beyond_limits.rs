@@ -283,8 +283,14 @@ fn http_hash_may_be_as_large_as_a_value() {
 
 #[test]
 fn listing_page_limit_counts_names_and_metadata() {
+    // Only a collection that is not marked as large is listed with metadata for each element.
+    assert_pages_of_sets(&["redis.large_collection_bytes=1MiB"], &[7, 5]);
+    assert_pages_of_sets(&[], &[12]);
+}
+
+fn assert_pages_of_sets(settings: &[&str], expected: &[usize]) {
     run(async {
-        let db = cluster(7, 3, &[]).await;
+        let db = cluster(7, 3, settings).await;
         let members = Vec::from_iter((0..10_000).map(|member| member.to_string())).join(" ");
         db.for_each_number(0, 12, &format!("SADD set# {members}")).await;
         let (mut path, mut pages) = ("/v1/kv/redis-0".to_owned(), Vec::new());
@@ -294,7 +300,7 @@ fn listing_page_limit_counts_names_and_metadata() {
             let Some(next) = page["next"].as_str() else { break };
             path = format!("/v1/kv/redis-0?cursor={next}");
         }
-        assert_eq!(pages, [7, 5]);
+        assert_eq!(pages, expected);
         assert_eq!(db.command(1, "DBSIZE").await, "12");
         assert_eq!(db.command(1, "KEYS *").await.split(' ').count(), 12);
     });

@@ -67,3 +67,41 @@ impl ListRow {
         Ok((Self { position, shape, outline_of }, record))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::list::{ListingPage, merge};
+    use crate::version::shape::value_bytes;
+    use crate::version::tests::any_redis_set;
+
+    proptest! {
+        #[test]
+        fn listed_large_collection_reads_like_its_record(a in any_redis_set(), b in any_redis_set(), now in 0..9_000_u64) {
+            let sets = [a, b].map(|set| set.marked_large(true));
+            let page = |set, values| {
+                let row = ListRow::decode(ListPosition::START, &ListRow::encode(set, values).into(), values);
+                ListingPage { rows: vec![row.unwrap().0], next: None }
+            };
+            let facts = |shape: &Shape| {
+                let group = shape.latest_view(now).groups.pop();
+                (shape.kind(now), group.map(|group| (value_bytes(&group), group.expires_ms)))
+            };
+            let value = |set: &SiblingSet| {
+                set.latest(now).map(|one| (one.vtag(), one.timestamp, one.expires_ms, one.sibling.payload.clone()))
+            };
+            for other in &sets {
+                let (listed, both) = (merge(vec![page(&sets[0], true), page(other, false)]).0.remove(0), sets[0].merge(other));
+                match listed.needs_read {
+                    true => prop_assert_ne!(other, &sets[0]),
+                    false => prop_assert_eq!(facts(&listed.shape), facts(&both.shape())),
+                }
+                if both.outline().is_some() {
+                    prop_assert_eq!(value(&both.rendered(now)), value(&both));
+                }
+            }
+        }
+    }
+}
