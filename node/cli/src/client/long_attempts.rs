@@ -84,7 +84,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn refused_timeout_is_taken_back_unless_the_write_may_be_stored() {
+    async fn refused_timeout_is_omitted_unless_the_write_may_be_stored() {
         let [total, attempt] = [60, 5].map(Duration::from_secs);
         let request = ApiRequest {
             method: Method::PUT,
