@@ -30,6 +30,8 @@ type client struct {
 	values   int
 	redis    map[*bucket]*connection
 	http     http.Client
+	// Added to the timeout of a Redis command.
+	extraTime time.Duration
 }
 
 type connection struct {
@@ -72,7 +74,7 @@ func (c *client) send(b *bucket, commands ...[]string) (reply string, err error)
 			request = fmt.Appendf(request, "$%d\r\n%s\r\n", len(word), word)
 		}
 	}
-	open.SetDeadline(time.Now().Add(clientTimeout))
+	open.SetDeadline(time.Now().Add(clientTimeout + c.extraTime))
 	_, err = open.Write(request)
 	for i := 0; i < len(commands) && err == nil; i++ {
 		reply, err = open.read()

@@ -46,6 +46,8 @@ var workloads = []*workload{
 	{"sets", defaults, []command{scriptedSet, spop, scriptedAdd, addAndPop}},
 	{"lists", defaults, []command{lrange, llen, lpush, rpush, rpush, lpop, rpop, rotate, lrem, cappedPush, scriptedPop}},
 	{"zsets", defaults, []command{scriptedScores, zaddNX, zaddGT, zincrbyFraction, zpopmin, zpopmax, removeLowest}},
+	{"lists-blocking", defaults, []command{lrange, lpush, rpush, rpush, lpop, blpop, brpop, blmpop}},
+	{"zsets-blocking", defaults, []command{scriptedScores, zaddNX, zaddNX, zaddGT, bzpopmin, bzpopmax, bzmpop}},
 	mergingScores,
 	{"counters-all", allAtomic, []command{get, incr, incr, decrby, setNumber, del}},
 	{"hashes-all", allAtomic, []command{hgetall, hset, hsetnx, hincrby, hdel}},
@@ -327,6 +329,32 @@ var (
 		_, limit := c.number()
 		return removeUpTo(limit), []string{"-inf", limit}
 	})
+)
+
+// blocking is a pop that waits briefly. One that times out must have found the key empty.
+func blocking(line string, m model) command {
+	return command{name: strings.Fields(line)[0], needsAtomic: true, run: func(c *client, k *key) error {
+		// If the client gave up, its item would leave and return, which is two operations.
+		c.extraTime = patience
+		defer func() { c.extraTime = 0 }()
+		_, err := c.perform(k, operation{text: line, model: m}, func() (string, error) {
+			reply, err := c.send(k.bucket, strings.Fields(strings.Replace(line, "KEY", k.name, 1)))
+			if err == errAborted {
+				return "", nil
+			}
+			return strings.TrimPrefix(reply, k.name+" "), err
+		})
+		return err
+	}}
+}
+
+var (
+	blpop    = blocking("BLPOP KEY 0.05", popLeft)
+	brpop    = blocking("BRPOP missing KEY 0.02", popRight)
+	blmpop   = blocking("BLMPOP 0.001 2 KEY missing LEFT", popLeft)
+	bzpopmin = blocking("BZPOPMIN KEY 0.05", popByScore(slices.MinFunc[[]string]))
+	bzpopmax = blocking("BZPOPMAX missing KEY 0.02", popByScore(slices.MaxFunc[[]string]))
+	bzmpop   = blocking("BZMPOP 0.001 2 KEY missing MIN", popByScore(slices.MinFunc[[]string]))
 )
 
 // HTTP. No value is written twice, so an ETag matches exactly while the key has the value that it came with.

@@ -79,7 +79,15 @@ def damage(rng, words):
     return words[:-1] if chance < 0.03 else [*words, b"extra"]
 
 
-def list_command(rng, key, _other):
+def pops(rng, keys, end, *names):
+    """The names are those of LMPOP and the two blocking pops of one item."""
+    keys = keys[: rng.randrange(1, 3)]
+    counted = [pick(rng, [b"%d" % len(keys)], [b"0", b"x", b"9"]), *keys, end, *maybe(rng, b"COUNT", count(rng))]
+    timeout = pick(rng, [b"0.001", b"1e-3"], [b"-1", b"soon", b"nan", b""])
+    return [[names[0], *counted], rng.choice([[b"B" + names[0], timeout, *counted], [rng.choice(names[1:]), *keys, timeout]])]
+
+
+def list_command(rng, key, other):
     element = rng.choice(ELEMENTS)
     side, other_side = (pick(rng, [b"LEFT", b"RIGHT", b"left"], [b"UP"]) for _ in range(2))
     if rng.random() < 0.25:
@@ -88,7 +96,7 @@ def list_command(rng, key, _other):
     commands = [
         [rng.choice([b"LPUSHX", b"RPUSHX"]), key, *several(rng, ELEMENTS)],
         [rng.choice([b"LPOP", b"RPOP"]), key, *maybe(rng, count(rng))],
-        [b"LMPOP", pick(rng, [b"1"], [b"0", b"x", b"9"]), key, side, *maybe(rng, b"COUNT", count(rng))],
+        *pops(rng, [key, other], side, b"LMPOP", b"BLPOP", b"BRPOP"),
         [b"LRANGE", key, index(rng), index(rng)],
         [b"LINDEX", key, index(rng)],
         [b"LLEN", key],
@@ -154,7 +162,7 @@ def sorted_set_command(rng, key, other):
         [b"ZREMRANGEBYSCORE", key, *scores],
         [b"ZREMRANGEBYRANK", key, index(rng), index(rng)],
         [rng.choice([b"ZPOPMIN", b"ZPOPMAX"]), key, *maybe(rng, count(rng))],
-        [b"ZMPOP", pick(rng, [b"1"], [b"0", b"x", b"9"]), key, end, *maybe(rng, b"COUNT", count(rng))],
+        *pops(rng, [key, other], end, b"ZMPOP", b"BZPOPMIN", b"BZPOPMAX"),
         [b"ZSCAN", key, pick(rng, [b"0"], [b"x"]), *rng.choice([[], [b"MATCH", b"a*"], [b"COUNT", b"0"]])],
         [b"ZRANDMEMBER", key, pick(rng, [b"100", b"0"], [b"x"]), *with_scores],
         combination(rng, key, other),
@@ -206,8 +214,8 @@ class Kind(NamedTuple):
             return [b"EVAL", self.source, b"1", key, rng.choice(MEMBERS), rng.choice([b"0", b"1.5", b"3", b"5"])]
         while True:
             words = self.command(rng, key, key)
-            # Their replies have no order.
-            if words[0] not in (b"ZSCAN", b"ZRANDMEMBER"):
+            # Their replies have no order, and Redis allows blocking commands in scripts only since 7.2.
+            if words[0] not in (b"ZSCAN", b"ZRANDMEMBER") and not words[0].startswith(b"B"):
                 return [b"EVAL", ANY_COMMAND, b"1", key, *words]
 
 

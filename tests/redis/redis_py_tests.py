@@ -8,9 +8,9 @@ import pytest
 LEFT_OUT = {
     "bitmaps and HyperLogLog are not supported": "bit.* get_set_bit pf.* pipeline_with_bitfield",
     "streams and geospatial indexes are not supported": "geo.* x.*",
-    "blocking pops and moves are not supported": "bl(move|mpop|pop) brpop.* bz.* callback_error_.*",
+    "blocking moves are not supported": "blmove brpoplpush.*",
     "atomic multi-key operations are not supported": """
-        lcs lists_with_(byte|memoryview)_keys lmove [lz]mpop msetnx rpoplpush [sz](diff|inter|union|range)store.* smove sort.*
+        lcs lists_with_(byte|memoryview)_keys lmove msetnx rpoplpush [sz](diff|inter|union|range)store.* smove sort.*
         zaggregate_mapping_weights.z(inter|union)store.*""",
     "WATCH is limited to one key, and MONITOR is not supported": "transaction_callable unwatch watch_.*",
     "users, passwords and settings are managed in the node's configuration": """

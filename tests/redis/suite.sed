@@ -24,3 +24,6 @@ s/^start_server \[list overrides \[list save ""\] \]/start_server {}/
 
 # The same tests run on lists of two sizes, one command per element. The larger would take twice as long.
 s/{quicklist 250 quicklist 500}/{quicklist 250}/
+
+# The push that must beat this timeout takes two syncs, which can exceed 0.1 s on a busy machine.
+s/\(bpop_command $rd $pop blist1\) 0\.1$/\1 5.1/

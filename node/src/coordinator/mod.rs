@@ -16,13 +16,14 @@
 //! An operation is written for one key, as a loop over the events of a `Quorum`. Its messages
 //! implement `outbox::Message`, which batches them with those of all other keys.
 //!
-//! `list`, `clear`, `transfer` (rename and copy) and `watch` build on these layers. `survey`
-//! queries all members for their usage counts, or for a script.
+//! `list`, `clear`, `transfer` (rename and copy), `watch` and `blocking` (pops) build on these
+//! layers. `survey` queries all members for their usage counts, or for a script.
 //!
 //! Invariants: a write that fails before it has a dot is *not applied*; after that, the outcome of
 //! any failure is *unknown*. A quorum read returns only data that a quorum holds.
 
 mod atomic;
+mod blocking;
 pub mod clear;
 mod list;
 mod messages;
@@ -48,9 +49,11 @@ use tokio::time::Instant;
 pub use list::mode_check::ModeEffect;
 pub use request::conditions::{ConditionResult, Conditions, EntityTags};
 pub use request::error::RequestError;
+pub use request::pop::{PendingPop, PopRequest};
 pub use request::transfer::{
     LinkedRequest, LinkedResult, LinkedStep, TransferError, TransferOutcome, TransferRequest,
 };
+pub use request::waiters::{PopOutcome, Popped, WaitEnd};
 pub use request::*;
 pub use survey::survey;
 pub use worker::latency::Latencies;
@@ -118,6 +121,10 @@ impl Coordinator for Worker {
         on_result: ResultCallback<'a>,
     ) -> LocalBoxFuture<'a, ()> {
         Box::pin(route::keys::run(self, request, on_result))
+    }
+
+    fn blocking_pop(&self, request: PopRequest) -> Result<PendingPop, RequestError> {
+        blocking::start(self, request)
     }
 
     fn transfer(

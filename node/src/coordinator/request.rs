@@ -8,7 +8,9 @@
 pub mod batch;
 pub(super) mod conditions;
 pub mod error;
+pub(super) mod pop;
 pub(super) mod transfer;
+pub(super) mod waiters;
 
 use std::time::Duration;
 
@@ -27,6 +29,7 @@ use crate::peer::ScriptRequest;
 use crate::time_slice;
 use conditions::{Conditions, EntityTags};
 use error::RequestError;
+use pop::{PendingPop, PopRequest};
 use transfer::{LinkedRequest, LinkedResult, TransferError, TransferOutcome, TransferRequest};
 
 pub const PAGE_KEYS_MAX: usize = 10_000;
@@ -482,6 +485,8 @@ pub trait Coordinator {
         request: KeysRequest,
         on_result: ResultCallback<'a>,
     ) -> LocalBoxFuture<'a, ()>;
+    /// Joins the waiters of some keys. Must be called inside a `LocalSet`.
+    fn blocking_pop(&self, request: PopRequest) -> Result<PendingPop, RequestError>;
     /// Renames or copies a key.
     fn transfer(
         &self,

@@ -164,7 +164,7 @@ impl OwnerSnapshot {
 }
 
 /// Registers with the owners. Returns whether a majority will notify this node until `until`.
-async fn register(worker: &Worker, plan: &Rc<Plan>, until: Instant) -> bool {
+pub(super) async fn register(worker: &Worker, plan: &Rc<Plan>, until: Instant) -> bool {
     let (now, me) = (Instant::now(), plan.view.me);
     let (inbox, watch) = (
         Inbox::new(now + REGISTER_INTERVAL),

@@ -28,6 +28,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::request::Interpreter;
 use super::request::error::RequestError;
+use super::request::pop::SharedWaiters;
 use crate::batcher::Batcher;
 use crate::peer::{PeerReply, Peers, Refusal, Reply, Request};
 use crate::planted::{Bug, is_planted};
@@ -88,6 +89,7 @@ pub struct SerialState {
     pub silent_peers: Arc<SilentPeers>,
     pub steady_clock: SteadyClock,
     pub(super) queues: Queues,
+    pub(super) waiters: SharedWaiters,
     pub(super) leases: LeaseTable,
     /// The keys whose lease this node had to wait for.
     pub(super) contended: RecentKeys,
@@ -109,6 +111,7 @@ impl SerialState {
             silent_peers: Arc::default(),
             steady_clock: SteadyClock::start(),
             queues: Queues::new(random),
+            waiters: SharedWaiters::default(),
             leases: LeaseTable::default(),
             contended: RecentKeys::default(),
             // This counts each value once, although a Paxos round holds about six copies.

@@ -14,7 +14,7 @@ pub const LATENCY_BOUNDS_US: [u64; 14] = [
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     Get,
-    /// A read that waits for a change.
+    /// A read that waits for a change, or a blocking pop.
     Watch,
     Put,
     Delete,

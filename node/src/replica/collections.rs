@@ -8,6 +8,7 @@ use kvasir_core::version::SiblingSet;
 use kvasir_storage::TableKey;
 use tokio::sync::{Mutex, OnceCell, OwnedSemaphorePermit, Semaphore};
 
+use super::mirrors::Mirrors;
 use super::shared_slots::SharedSlots;
 
 const LOADS_MIN_BYTES: usize = 16 << 20;
@@ -26,6 +27,7 @@ pub struct Collections {
     loads: SharedSlots<TableKey, LoadPermit>,
     /// Locked during a whole transfer to or from a peer, and then holds that record.
     pub(super) transfers: SharedSlots<(TableKey, NodeId), Mutex<Option<SiblingSet>>>,
+    pub mirrors: Mirrors,
     /// Records received as changes, and received whole.
     pub catch_ups: AtomicU64,
     pub whole_records: AtomicU64,
@@ -43,6 +45,7 @@ impl Collections {
             load_max_bytes,
             loads,
             transfers,
+            mirrors: Mirrors::new(cache_bytes / 8),
             catch_ups,
             whole_records,
         }

@@ -21,6 +21,7 @@ pub mod local;
 mod lookup;
 mod merkle_leaves;
 pub mod merkle_tree;
+mod mirrors;
 pub mod move_stats;
 pub mod moving;
 mod observer;

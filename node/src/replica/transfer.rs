@@ -1,6 +1,7 @@
 //! Sends and receives records. A large one travels as a [catch-up](catch_up) if the two replicas
 //! have a version in common, and is otherwise encoded and decoded on a reader thread.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
@@ -71,6 +72,22 @@ impl Replica {
         cached.map(|cached| cached.collection.offer(REQUEST_OFFER)).unwrap_or_default()
     }
 
+    /// Like [`Self::offer`], if this node has a mirror of the key.
+    pub fn offer_mirror(&self, key: &TableKey) -> Option<Vec<Digest>> {
+        Some(self.collections.mirrors.get(key)?.collection.offer(REQUEST_OFFER))
+    }
+
+    /// Returns one of the `wanted` versions, from the history of the key's replica or mirror.
+    pub fn version(
+        &self,
+        key: &TableKey,
+        cached: Option<&Arc<CachedKey>>,
+        wanted: &[Digest],
+    ) -> Option<SiblingSet> {
+        let own = cached.and_then(|cached| cached.collection.version(wanted));
+        own.or_else(|| self.collections.mirrors.get(key)?.collection.version(wanted))
+    }
+
     pub async fn encode_whole(&self, set: SiblingSet) -> Result<Bytes, LocalError> {
         let bytes = if set.is_large() { set.stored_bytes() } else { 0 };
         run_pass(self.store(), bytes, move || set.encode().into()).await
@@ -104,7 +121,7 @@ impl Replica {
             return self.receive_from(key, None, message).await;
         };
         let local = self.load(key).await?;
-        let base = local.cached().and_then(|cached| cached.collection.version(&[base]));
+        let base = self.version(key, local.cached(), &[base]);
         self.receive_from(key, Some(base.ok_or_else(|| unknown_base(&local))?), message).await
     }
 
@@ -121,7 +138,7 @@ impl Replica {
             run_pass(store, bytes, move || catch_up::apply(base, &message)).await?
         } else if bytes > INLINE_MAX_BYTES && is_large(&message) {
             self.collections.whole_records.fetch_add(1, Relaxed);
-            let cached = store.decoded::<CachedKey>(key);
+            let cached = store.decoded(key).or_else(|| self.collections.mirrors.get(key));
             run_pass(store, bytes, move || {
                 let set = SiblingSet::decode_shared(&message)?;
                 let set =
@@ -144,10 +161,7 @@ impl Replica {
         (set, known): (&SiblingSet, &[Digest]),
         send: impl AsyncFn(Bytes) -> Result<T, Refusal>,
     ) -> Result<T, Refusal> {
-        let base = self
-            .store()
-            .decoded::<CachedKey>(key)
-            .and_then(|cached| cached.collection.version(known));
+        let base = self.version(key, self.store().decoded(key).as_ref(), known);
         let attempt = async |base: Option<SiblingSet>| {
             let message = match base {
                 Some(base) => catch_up::encode(&base, set)

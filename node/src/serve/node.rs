@@ -465,8 +465,14 @@ impl Worker {
         let access = shared.access.for_listener(ClientPort::Http, &http.address());
         let (api_limits, api_stats, api_pressure) =
             (limits.clone(), stats.clone(), pressure.clone());
-        let api =
-            Rc::new(Api::new(coordinator, settings, access, api_limits, api_stats, api_pressure));
+        let api = Rc::new(Api::new(
+            coordinator.clone(),
+            settings,
+            access,
+            api_limits,
+            api_stats,
+            api_pressure,
+        ));
         let gateway_task =
             shared.gateway.take_inbox().map(|jobs| gateway::serve(jobs, api.clone()));
         tasks.extend(gateway_task.map(tokio::task::spawn_local));
@@ -495,7 +501,9 @@ impl Worker {
             // The Redis server stops within its own grace period, which began at the same moment.
             let _ = serving.await;
         }
-        listener.drain(Instant::now() + grace).await;
+        let deadline = Instant::now() + grace;
+        coordinator.finish_pops(deadline).await;
+        listener.drain(deadline).await;
         peers_task.abort();
         lag_sampler.abort();
         tasks.iter().for_each(tokio::task::JoinHandle::abort);

@@ -17,6 +17,7 @@ import time
 import urllib.request
 from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import NamedTuple
 
 HERE = Path(__file__).resolve().parent
 PAGE = HERE.parents[2] / "docs/reference/redis-libraries.md"
@@ -32,6 +33,7 @@ def uses(tools):
     php, ruby = ["php", HERE / "php/scenarios.php"], ["ruby", HERE / "ruby/scenarios.rb"]
     stores, lock = ["node", tools / "node/stores.mjs"], [sys.executable, HERE / "lock.py"]
     java = ["java", "-ea", "-XX:TieredStopAtLevel=1", "-cp", tools / "java/*"]
+    jobs, old_celery = [python, "-B", HERE / "jobs.py"], [tools / "celery-5.3/bin/python", queues[1]]
     counters, locks = tools / "clients/counters", tools / "clients/locks"
     return {
         "django": ("python django", [*web, "django_cache"]),
@@ -68,10 +70,14 @@ def uses(tools):
         "apscheduler": ("python apscheduler", [*ordered, "apscheduler"]),
         "celery-results": ("python celery", [*queues, "celery_results"]),
         "celery-broker": ("python celery", [*queues, "celery_broker"]),
+        "celery-5.3": ("celery-5.3 celery", [*old_celery, "celery_broker"]),
+        "celery-5.3-restore": ("celery-5.3 celery", [*old_celery, "celery_restore"]),
         "channels": ("python channels_redis", [*queues, "channels"]),
         "rq": ("python rq", [*queues, "rq"]),
         "bullmq": ("node bullmq", ["node", tools / "node/bullmq.mjs"]),
-        "sidekiq": ("debian ruby-sidekiq", [*ruby, "sidekiq"]),
+        "sidekiq": ("debian ruby-sidekiq", [*jobs, "sidekiq"]),
+        **{name: ("python huey", [*jobs, name]) for name in ("huey", "huey-priority")},
+        "huey-acks": ("python huey", [*queues, "huey_acks"]),
         **{name: ("debian redis-tools", [*cli, name]) for name in ("scan", "bigkeys", "pipe", "stat", "rdb")},
         "migrate": ("debian redis-server", [*cli, "migrate"]),
         "exporter": ("exporter prometheus-redis-exporter", [*cli, "exporter"]),
@@ -85,7 +91,7 @@ def version(tools, package):
     folder = tools / source
     if folder.name == "node":
         return json.loads((folder / "node_modules" / name / "package.json").read_text())["version"]
-    if folder.name == "python":
+    if (folder / "pyvenv.cfg").exists():
         installed = (path.stem.lower().split("-") for path in folder.glob("lib/*/site-packages/*.dist-info"))
         return dict(installed)[name]
     if source == "go":
@@ -132,9 +138,27 @@ def process_group(command, log, **options):
         child.wait()
 
 
+class Server(NamedTuple):
+    ports: list[int]
+    child: subprocess.Popen
+    log: Path
+
+    def expect(self, text):
+        deadline = time.monotonic() + PATIENCE
+        while text not in (output := self.log.read_text()):
+            if self.child.poll() is not None or time.monotonic() > deadline:
+                sys.exit(f"{self.child.args[0]} did not print `{text}`. try: another --base-port\n{output}")
+            time.sleep(0.05)
+
+    def order(self, command, reply):
+        self.child.stdin.write(f"{command}\n".encode())
+        self.child.stdin.flush()
+        self.expect(reply)
+
+
 @contextmanager
 def server(kvasir, base_port):
-    """Yields three ports: those of `kvasir dev`, or without `kvasir` that of one Redis."""
+    """Yields a server with three ports: those of `kvasir dev`, or without `kvasir` that of one Redis."""
     with tempfile.TemporaryDirectory() as folder, open(f"{folder}/log", "w") as log:
         if kvasir:
             ports, ready = [base_port + 300 + node for node in range(3)], "nodes are ready"
@@ -143,13 +167,10 @@ def server(kvasir, base_port):
             ports, ready = [base_port + 300] * 3, "Ready to accept connections"
             command = ["redis-server", "--bind", "127.0.0.1", "--port", str(ports[0]), "--save", "", "--dir", folder]
         with process_group(command, log) as child:
-            deadline = time.monotonic() + PATIENCE
+            started = Server(ports, child, Path(log.name))
             # Not by connecting: the port could be that of another server, which would then be flushed.
-            while ready not in (output := Path(log.name).read_text()):
-                if child.poll() is not None or time.monotonic() > deadline:
-                    sys.exit(f"{command[0]} did not start. try: another --base-port\n{output}")
-                time.sleep(0.05)
-            yield ports
+            started.expect(ready)
+            yield started
 
 
 def run(command, error, tools):
@@ -185,7 +206,7 @@ def main():
     if unmatched := set(scenarios) ^ set(page):
         sys.exit(f"{PAGE.name} needs one row for each scenario; these differ: {' '.join(sorted(unmatched))}")
     outcomes, problems = [], []
-    with server(None if arguments.redis else arguments.kvasir, arguments.base_port) as ports:
+    with server(None if arguments.redis else arguments.kvasir, arguments.base_port) as (ports, *_):
         for name, (package, command) in scenarios.items():
             if arguments.names and name not in arguments.names:
                 continue

@@ -299,6 +299,11 @@ impl Sim {
         self.hosts[host].drain = drain;
     }
 
+    /// Makes a node finish its requests and close its ports, as before it stops.
+    pub fn drain(&self, host: usize) {
+        self.hosts[host].drain.send_replace(true);
+    }
+
     /// Crashes a host. `crash` determines how much unsynced data survives on its disk.
     pub async fn crash(&mut self, host: usize, crash: Crash) {
         let seed = self.rng.next_u64();

@@ -37,7 +37,7 @@ fn mode_that_hides_siblings_needs_force() {
 }
 
 /// Returns the hosts that own the key `k` of a bucket, and the others.
-async fn owners_and_others(db: &Database, bucket: &str) -> (Vec<usize>, Vec<usize>) {
+pub async fn owners_and_others(db: &Database, bucket: &str) -> (Vec<usize>, Vec<usize>) {
     let (mut owners, mut others) = (Vec::new(), Vec::new());
     for host in 0..db.servers().len() {
         match db.replica(host, bucket, "k").await.expect("it serves").owner {

@@ -23,14 +23,19 @@ async fn cluster(hosts: usize, settings: &[&str]) -> Database {
 }
 
 /// Sends `command` with `element` for each number, which takes the place of `#`.
-async fn fill(database: &Database, command: &str, element: &str, numbers: std::ops::Range<usize>) {
+pub async fn fill(
+    database: &Database,
+    command: &str,
+    element: &str,
+    numbers: std::ops::Range<usize>,
+) {
     let elements = numbers.map(|number| element.replace('#', &format!("{number:09}")));
     let reply =
         database.command(0, &format!("{command} {}", Vec::from_iter(elements).join(" "))).await;
     assert!(!reply.starts_with('-'), "{reply}");
 }
 
-async fn total(database: &Database, metric: &str) -> f64 {
+pub async fn total(database: &Database, metric: &str) -> f64 {
     join_all((0..database.servers().len()).map(|host| database.metric(host, metric)))
         .await
         .iter()

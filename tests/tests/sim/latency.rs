@@ -17,7 +17,7 @@ async fn cluster(hosts: usize, planted: Planted) -> Database {
     Database::new(74, (hosts, hosts), &[], planted).await
 }
 
-fn delay_all_links(db: &Database, hosts: usize, round_trip: Duration) {
+pub fn delay_all_links(db: &Database, hosts: usize, round_trip: Duration) {
     for (from, to) in (0..hosts).flat_map(|from| (0..hosts).map(move |to| (from, to))) {
         db.network_faults.set_lag(from, to, round_trip / 2);
     }

@@ -10,6 +10,7 @@ mod backup_sequences;
 mod basic;
 mod batching;
 mod beyond_limits;
+mod blocking_pops;
 mod bucket_modes;
 mod buckets;
 mod chaos;

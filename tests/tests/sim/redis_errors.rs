@@ -110,7 +110,7 @@ fn refusals_are_counted_by_command_and_reason() {
         let database = Database::new(3, (5, 5), &settings, Default::default()).await;
         let large = format!("SADD s {}", "m".repeat(1 << 20));
         for (commands, command, reason) in [
-            ("BLPOP l 0", "blpop", "unsupported"),
+            ("BRPOPLPUSH l m 0", "brpoplpush", "unsupported"),
             ("RPOPLPUSH a b", "rpoplpush", "several_keys"),
             ("MULTI; XADD s * a b; EXEC", "xadd", "unsupported"),
             ("MULTI; MSETNX a 1 b 2; EXEC", "msetnx", "several_keys"),

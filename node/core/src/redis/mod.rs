@@ -31,6 +31,7 @@ pub mod number;
 mod outline;
 #[cfg(feature = "planted-bugs")]
 pub mod planted;
+pub mod pop;
 pub mod properties;
 pub mod resolve;
 pub mod result;

@@ -70,6 +70,7 @@ pub(crate) async fn acquire(
 
 fn applies(worker: &Worker, plan: &Plan, kind: BatchKind, grantor: NodeId) -> bool {
     grantor != plan.view.me
+        && plan.owns()
         && !plan.owners.iter().any(|owner| owner.moving || owner.rebuilding)
         && plan.resize().is_none()
         && (kind == BatchKind::Merging || plan.owners.len() <= 3)

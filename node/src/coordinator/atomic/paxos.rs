@@ -3,6 +3,7 @@
 
 use std::pin::pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ use crate::time_slice::{in_turn, pause, timed};
 /// On a fast network, the longest pause after a preemption doubles between these limits.
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(32);
+/// The pause before a [persistent](Job::persists) batch tries again.
+const PERSIST_PAUSE: Duration = Duration::from_millis(100);
 /// Work on a record of this size is done in time slices.
 const LARGE_RECORD_BYTES: usize = 32 << 10;
 
@@ -41,6 +44,11 @@ pub(crate) trait RoundWork {
 
     /// The number of operations, for metrics.
     fn operations(&self) -> usize;
+
+    /// See [`Job::persists`].
+    fn persists(&self) -> bool {
+        false
+    }
 
     fn draft(
         &self,
@@ -66,6 +74,10 @@ impl RoundWork for &[Job] {
 
     fn operations(&self) -> usize {
         self.len()
+    }
+
+    fn persists(&self) -> bool {
+        self.iter().any(|job| job.persists)
     }
 
     /// Fails if memory is short, or if the deadlines of all jobs have passed.
@@ -99,8 +111,7 @@ pub(crate) async fn run(
     (jobs, early): (&[Job], Option<EarlyPrepare>),
     deadline: Instant,
 ) -> Result<Vec<Outcome>, RequestError> {
-    let (outcomes, acks) =
-        decide(worker, plan, (jobs, early), (jobs[0].request.level(), deadline)).await?;
+    let (outcomes, acks) = decide(worker, plan, (jobs, early), (jobs[0].level, deadline)).await?;
     Ok(with_acks(outcomes, &acks))
 }
 
@@ -178,8 +189,15 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
                         return Err(plan.deadline_error(false));
                     }
                 }
-                Err(PhaseFailure::Stopped(Stop::Failed(error))) => return Err(error),
-                Err(PhaseFailure::Stopped(Stop::Replan(epoch))) => {
+                Err(PhaseFailure::Stopped(stop)) => {
+                    let epoch = match stop {
+                        Stop::Replan(epoch) => epoch,
+                        Stop::Failed(_) if self.should_persist() => {
+                            Box::pin(sleep(PERSIST_PAUSE)).await;
+                            plan.view.epoch()
+                        }
+                        Stop::Failed(error) => return Err(error),
+                    };
                     let new = worker.replan(&plan, epoch, deadline).await?;
                     // Keep the old generation. A retry checks the key's record for an earlier
                     // attempt of this batch, and in a later generation reclaim could have erased
@@ -206,6 +224,12 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
         }
     }
 
+    fn should_persist(&self) -> bool {
+        !self.ballots.is_empty()
+            && self.work.persists()
+            && Instant::now() + PERSIST_PAUSE < self.options.deadline
+    }
+
     async fn attempt(
         &mut self,
         plan: &Rc<Plan>,
@@ -220,8 +244,7 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
             Some(early) => early.finish(worker, plan, deadline).await?,
             None => vote::prepare(worker, plan, ballot, deadline).await?,
         };
-        let cached = promised.sets.iter().find_map(ReplicaSet::cached).cloned();
-        let cached = cached.or_else(|| worker.replica.store().decoded::<CachedKey>(&plan.key));
+        let cached = cached_version(worker, plan, &promised).await;
         build_index(worker, cached.as_ref(), &[]).await;
         let base = cached.as_deref().map(CachedKey::set).filter(|set| set.is_large());
         let bytes = promised.sets.iter().map(ReplicaSet::bytes).max().unwrap_or(0);
@@ -304,8 +327,35 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
         };
         vote::accept(self.worker, plan, (accept, promised), deadline).await?;
         let tally = write::merge(self.worker, plan.clone(), &commit, &self.options).await;
+        update_mirror(self.worker, plan, &set).await;
         Ok(write::acks(&tally.map_err(Stop::Failed)?, durability))
     }
+}
+
+/// Returns this node's copy of a large collection. A mirror first follows the newest promise.
+async fn cached_version(worker: &Worker, plan: &Plan, promised: &Votes) -> Option<Arc<CachedKey>> {
+    let decoded = promised.sets.iter().filter_map(|set| match set {
+        ReplicaSet::Decoded(state) => Some(&state.set),
+        ReplicaSet::Encoded(_) => None,
+    });
+    let age = |set: &&SiblingSet| {
+        set.register().map(|register| (register.ballot, register.open.is_none()))
+    };
+    if let Some(newest) = decoded.max_by_key(age)
+        && let Some(mirror) = update_mirror(worker, plan, newest).await
+    {
+        return Some(mirror);
+    }
+    let cached = promised.sets.iter().find_map(ReplicaSet::cached).cloned();
+    cached.or_else(|| worker.replica.store().decoded(&plan.key))
+}
+
+async fn update_mirror(worker: &Worker, plan: &Plan, set: &SiblingSet) -> Option<Arc<CachedKey>> {
+    if plan.owns() {
+        return None;
+    }
+    Box::pin(worker.replica.collections.mirrors.update(worker.replica.store(), &plan.key, set))
+        .await
 }
 
 fn distinct(sets: &[ReplicaSet]) -> Result<Vec<SiblingSet>, CodecError> {

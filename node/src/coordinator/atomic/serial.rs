@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::redis::KeyCommand;
 use kvasir_core::ring::AtomicMode;
 use tokio::sync::oneshot;
@@ -62,12 +63,37 @@ pub(crate) async fn run(
             may_be_stored: false,
         });
     }
-    let (job, outcome) = Job::new(request.clone());
-    let started = job.started.clone();
-    enqueue(worker, plan, kind, Waiter::Job(job))?;
-    match timeout_at(request.deadline() + GRACE, outcome).await {
-        Ok(Ok(outcome)) => outcome,
-        _ => Err(plan.deadline_error(started.load(Ordering::SeqCst))),
+    submit(worker, plan, kind, Job::new(request.clone())).await
+}
+
+/// Runs an atomic request whose result must not be lost. This node proposes it even if it is no
+/// owner, and needs only a majority, since a failure at a stronger level would not undo it.
+pub(crate) async fn run_persistently(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    request: KeyRequest,
+) -> Outcome {
+    use ConsistencyLevel::{All, EachQuorum, Exactly, Quorum};
+    let level = matches!(plan.settings.w, All | EachQuorum | Exactly(_)).then_some(Quorum);
+    let (job, outcome) = Job::new(request);
+    submit(worker, plan, BatchKind::Atomic, (Job { persists: true, level, ..job }, outcome)).await
+}
+
+/// Not `async`, so that the future does not carry the job.
+fn submit<'a>(
+    worker: &Worker,
+    plan: &'a Rc<Plan>,
+    kind: BatchKind,
+    (job, outcome): (Job, oneshot::Receiver<Outcome>),
+) -> impl Future<Output = Outcome> + use<'a> {
+    let (started, deadline) = (job.started.clone(), job.request.deadline());
+    let queued = enqueue(worker, plan, kind, Waiter::Job(job));
+    async move {
+        queued?;
+        match timeout_at(deadline + GRACE, outcome).await {
+            Ok(Ok(outcome)) => outcome,
+            _ => Err(plan.deadline_error(started.load(Ordering::SeqCst))),
+        }
     }
 }
 
@@ -205,7 +231,8 @@ impl QueueDrainer {
 
     fn plan(&self) -> Result<Rc<Plan>, RequestError> {
         let plan = self.worker.plan(self.id.0.bucket(), self.id.0.key())?;
-        match plan.owns() {
+        // Any member can propose.
+        match plan.owns() || (self.id.1 == BatchKind::Atomic && !plan.view.left) {
             true => Ok(Rc::new(plan)),
             false => Err(RequestError::Moved { epoch: plan.view.epoch() }),
         }
@@ -238,7 +265,7 @@ async fn merge(
 /// Loads and indexes a large collection, which could take longer than a lease lasts. Returns whether
 /// it had to. Its grantor may then need as long for an early read, and would count as silent.
 async fn load(worker: &Worker, plan: &Plan, deadline: Instant) -> (Option<LocalRecord>, bool) {
-    let cached = if plan.may_be_large() {
+    let cached = if plan.may_be_large() && plan.owns() {
         worker.replica.lookup_cached(&plan.key)
     } else {
         return (None, false);

@@ -195,7 +195,8 @@ impl Votes {
 
 impl Vote {
     fn prepare(worker: &Worker, plan: &Plan, ballot: Ballot) -> Self {
-        Self::Prepare(ballot, worker.known_versions(plan))
+        let mirrored = || worker.replica.offer_mirror(&plan.key);
+        Self::Prepare(ballot, worker.known_versions(plan).or_else(mirrored))
     }
 
     fn send(&self, worker: &Worker, plan: &Rc<Plan>, node: NodeId, inbox: &Inbox<ReplicaSet>) {

@@ -203,7 +203,7 @@ impl Worker {
         deadline: Instant,
     ) -> Result<SiblingSet, Refusal> {
         let own = self.own_record(plan).await.unwrap_or_default();
-        let base = own.cached.as_ref().and_then(|cached| cached.collection.version(known));
+        let base = self.replica.version(&plan.key, own.cached.as_ref(), known);
         let attempt = async |base: Option<SiblingSet>| {
             let request = record_request(ballot, base.as_ref().map(|base| vec![base.digest()]));
             let reply = self.repeat(plan, node, Repetition(request, 0), deadline).await?;

@@ -41,6 +41,8 @@ pub struct LinkedRequest {
 #[derive(Debug)]
 pub enum LinkedStep {
     Command(KeyName, KeyCommand),
+    /// Of the steps with the same number, those after the first whose key exists are skipped.
+    Alternative(usize, KeyName, KeyCommand),
     Transfer(TransferRequest),
 }
 

@@ -1,4 +1,4 @@
-//! Runs the commands of a transaction on keys that its renames and copies link.
+//! Runs the commands of a transaction on keys that its renames, copies and pops link.
 //!
 //! It locks and reads all keys, and then works in memory at one fixed time. Each destination is
 //! stored before the next transfer, and the other keys at the end. So a value is never only in
@@ -55,14 +55,14 @@ pub(crate) async fn run(
 
 fn keys_of(step: &LinkedStep) -> [&KeyName; 2] {
     match step {
-        LinkedStep::Command(name, _) => [name, name],
+        LinkedStep::Command(name, _) | LinkedStep::Alternative(_, name, _) => [name, name],
         LinkedStep::Transfer(transfer) => [&transfer.source, &transfer.destination],
     }
 }
 
 fn too_large() -> TransferError {
     let reason = format!(
-        "the keys that RENAME or COPY link in this transaction exceed {KEYS_MAX} keys or {} \
+        "the keys that RENAME, COPY or pops link in this transaction exceed {KEYS_MAX} keys or {} \
          MiB. try: several transactions",
         MEMORY_MAX_BYTES >> 20
     );
@@ -91,10 +91,18 @@ impl<'a> Attempt<'a> {
         let uses =
             steps.iter().zip(0..).flat_map(|(step, at)| keys_of(step).map(|name| (name, at)));
         let last_use = HashMap::<_, usize>::from_iter(uses);
-        let (mut results, mut last_transfer) = (Vec::new(), None);
-        for part in steps.split_inclusive(|step| matches!(step, LinkedStep::Transfer(_))) {
+        let (mut results, mut last_transfer, mut decided) = (Vec::new(), None, None);
+        for part in steps.split_inclusive(|step| !matches!(step, LinkedStep::Command(..))) {
             results.extend(self.run_commands(part).await?.into_values().map(LinkedResult::Command));
-            if let Some(LinkedStep::Transfer(transfer)) = part.last() {
+            if let Some(LinkedStep::Alternative(group, name, command)) = part.last() {
+                let mut result = OpResult::default();
+                if decided != Some(group) {
+                    result = self.run_on(name, [command.clone()]).await?.remove(0);
+                    decided = result.was_present().then_some(group);
+                }
+                self.reserve(result.bytes())?;
+                results.push(LinkedResult::Command(result));
+            } else if let Some(LinkedStep::Transfer(transfer)) = part.last() {
                 if let Some(previous) = last_transfer.replace(transfer) {
                     self.store(&previous.destination).await?;
                     let is_done = |name: &KeyName, key: &HeldKey<'_>| {

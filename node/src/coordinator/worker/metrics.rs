@@ -45,6 +45,10 @@ pub struct Metrics {
     /// Scripts that exceeded a limit or touched another key.
     pub scripts_aborted: AtomicU64,
     pub watch_reads: AtomicU64,
+    /// Blocking pops whose client had left, and whose items went back.
+    pub pops_undone: AtomicU64,
+    /// Blocking pops whose outcome is unknown, or whose items could not go back.
+    pub pops_lost: AtomicU64,
 }
 
 impl Metrics {

@@ -6,6 +6,7 @@ use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_storage::TableKey;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -36,13 +37,18 @@ pub(crate) struct Job {
     pub started: Arc<AtomicBool>,
     /// Whether the job leaves the queue, rather than wait for another node's lease.
     pub yields: bool,
+    /// Whether a failed proposal is retried until the deadline, to learn its outcome.
+    pub persists: bool,
+    /// The consistency level, unless it is the bucket's.
+    pub level: Option<ConsistencyLevel>,
     pub reply: oneshot::Sender<Outcome>,
 }
 
 impl Job {
     pub fn new(request: KeyRequest) -> (Self, oneshot::Receiver<Outcome>) {
         let (reply, outcome) = oneshot::channel();
-        (Self { request, started: Arc::default(), yields: false, reply }, outcome)
+        let (level, started) = (request.level(), Arc::default());
+        (Self { request, started, yields: false, persists: false, level, reply }, outcome)
     }
 
     /// Marks the job as started, and returns whether its deadline still allows it to run. The
@@ -162,7 +168,7 @@ impl Queues {
     pub(crate) fn take(&self, id: &QueueId) -> Vec<Job> {
         let mut queues = self.lock();
         let Some(Queue { waiting, .. }) = queues.get_mut(id) else { return Vec::new() };
-        let levels = || waiting.iter().map_while(Waiter::job).map(|job| job.request.level());
+        let levels = || waiting.iter().map_while(Waiter::job).map(|job| job.level);
         let first = levels().next();
         let batch_len = levels().take(BATCH_MAX).take_while(|level| Some(*level) == first).count();
         let job = |waiter| if let Waiter::Job(job) = waiter { Some(job) } else { None };

@@ -12,7 +12,6 @@ use rand::{RngExt, SeedableRng};
 use super::codec::RedisReply;
 use super::command::{Parsed, error, integer, non_negative, plan_one, plan_op, syntax_error};
 use super::output;
-use super::unsupported;
 use crate::glob::Matcher;
 
 /// Maximum number of random picks when repeats are allowed.
@@ -83,50 +82,6 @@ fn parse_pick_count(text: &Bytes) -> Result<i64, RedisReply> {
 
 pub(super) fn parse_pop_count(text: &Bytes) -> Result<u64, RedisReply> {
     non_negative(text, "ERR value is out of range, must be positive")
-}
-
-/// Parses `LMPOP` or `ZMPOP`. Returns the key, the index of the chosen end in `ends`, and the count.
-pub(super) fn parse_multi_pop<'a>(
-    args: &'a [Bytes],
-    ends: [&str; 2],
-) -> Result<(&'a Bytes, usize, u64), RedisReply> {
-    let positive = |text, message| match non_negative(text, message)? {
-        0 => error(message),
-        count => Ok(count),
-    };
-    let key_count = positive(&args[1], "ERR numkeys should be greater than 0")?;
-    let Some((keys, [end, options @ ..])) = args[2..].split_at_checked(key_count as usize) else {
-        return syntax_error();
-    };
-    let Some(end) = ends.iter().position(|word| end.eq_ignore_ascii_case(word.as_bytes())) else {
-        return syntax_error();
-    };
-    let count = match options {
-        [] => 1,
-        [word, count, rest @ ..] if word.eq_ignore_ascii_case(b"count") => {
-            let count = positive(count, "ERR count should be greater than 0")?;
-            if rest.is_empty() { count } else { return syntax_error() }
-        }
-        _ => return syntax_error(),
-    };
-    if keys.iter().any(|key| *key != keys[0]) {
-        return error(&unsupported::several_keys(&args[0]));
-    }
-    Ok((&keys[0], end, count))
-}
-
-/// Returns the reply of `LMPOP` or `ZMPOP`.
-pub(super) fn multi_pop_reply(key: Bytes, popped: Output) -> RedisReply {
-    let pair = |(name, score)| RedisReply::List(vec![name, score]);
-    let popped = match popped.into() {
-        RedisReply::List(items) => items,
-        RedisReply::Pairs(members) => members.into_iter().map(pair).collect(),
-        other => return other,
-    };
-    match popped.is_empty() {
-        true => RedisReply::NullArray,
-        false => RedisReply::List(vec![RedisReply::Bytes(key), RedisReply::List(popped)]),
-    }
 }
 
 /// Plans `HRANDFIELD`, `SRANDMEMBER` or `ZRANDMEMBER`. The word `option` asks for the values too.

@@ -20,6 +20,7 @@ use super::reply_buffer::ReplyBuffer;
 use super::run::RedisPort;
 use super::session::Session;
 use super::stats::PipelineStats;
+use super::table::is_blocking;
 use crate::edge::budget::BudgetReservation;
 use crate::edge::drain::Drain;
 use crate::edge::stats::Operation;
@@ -138,6 +139,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             }
             drop(drain.connections.wait_for(|closing| *closing).await);
         });
+        let mut is_drained = false;
         loop {
             if !self.flushed || !self.input.is_empty() {
                 pause().await;
@@ -150,11 +152,22 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 tokio::task::consume_budget().await;
                 continue;
             }
+            if let Some(blocked) = &self.session.blocked {
+                if is_drained {
+                    blocked.cancel();
+                }
+                tokio::select! {
+                    biased;
+                    () = &mut drained, if !is_drained => is_drained = true,
+                    waited = self.wait() => waited?,
+                }
+                continue;
+            }
             let is_idle = self.flushed && self.input.is_empty() && !self.reader.is_mid_command();
             if is_idle {
                 self.session.mark_caught_up();
             }
-            let is_over = !matches!(self.mode, InputMode::Serving) && is_idle;
+            let is_over = (is_drained || !matches!(self.mode, InputMode::Serving)) && is_idle;
             if is_over
                 || (self.flushed && (self.input_ended || matches!(self.mode, InputMode::Closing)))
             {
@@ -191,6 +204,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     async fn produce_replies(&mut self) -> bool {
         let (before, may_reply) = (self.out.unsent(), self.may_reply());
         match &mut self.mode {
+            InputMode::Serving if self.session.blocked.is_some() => self.serve_blocked(),
             InputMode::Serving if may_reply => {
                 let (commands, fault) = next_commands(&mut self.reader, &mut self.input);
                 self.has_commands = !commands.is_empty();
@@ -203,14 +217,13 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                     self.session.push_messages(self.port, &mut self.out, UNSENT_PUSH_MAX_BYTES);
                 }
                 match fault {
-                    _ if self.session.should_close => self.mode = InputMode::Closing,
+                    _ if self.session.should_close => {
+                        (self.session.blocked, self.mode) = (None, InputMode::Closing)
+                    }
                     Some(fault) => self.close_with_error(format!("ERR {fault}")),
                     None => {
                         if let Err(overdue) = self.age.check_backlog(self.port.timeout) {
-                            self.mode = InputMode::Rejecting(
-                                format!("TRYAGAIN nothing was stored: {overdue}"),
-                                0,
-                            );
+                            self.reject_rest(format!("TRYAGAIN nothing was stored: {overdue}"));
                             // Buffered commands get that error without waiting for more input.
                             return true;
                         }
@@ -235,6 +248,25 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             InputMode::Closing => self.input.clear(),
         }
         self.out.unsent() > before
+    }
+
+    fn serve_blocked(&mut self) {
+        if self.input_ended {
+            // A client that has only closed its side cannot be told from one that has left.
+            (self.session.blocked, self.session.should_close) = (None, true);
+        }
+        self.session.unblock(self.port, &mut self.out);
+        if !self.session.should_close && self.may_push() {
+            self.session.push_messages(self.port, &mut self.out, UNSENT_PUSH_MAX_BYTES);
+        }
+        if self.session.should_close {
+            (self.session.blocked, self.mode) = (None, InputMode::Closing);
+        }
+    }
+
+    /// Gives this error to all commands without a reply, including a blocked one.
+    fn reject_rest(&mut self, message: String) {
+        self.mode = InputMode::Rejecting(message, self.session.blocked.take().map_or(0, |_| 1));
     }
 
     fn close_with_error(&mut self, message: String) {
@@ -268,12 +300,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         true
     }
 
-    /// Waits for I/O progress in either direction, or for a subscription message.
+    /// Waits for I/O progress in either direction, a subscription message, or a blocking pop.
     async fn wait(&mut self) -> Result<(), &'static str> {
-        let is_buffering = matches!(self.mode, InputMode::Serving) && !self.may_reply();
+        let is_blocked = self.session.blocked.is_some();
+        let is_buffering =
+            matches!(self.mode, InputMode::Serving) && (is_blocked || !self.may_reply());
         let is_full = !self.reserve_input(is_buffering) && !self.input_ended;
         let is_mid_command =
-            self.flushed && (!self.input.is_empty() || self.reader.is_mid_command());
+            self.flushed && !is_blocked && (!self.input.is_empty() || self.reader.is_mid_command());
         self.command_started =
             is_mid_command.then(|| self.command_started.unwrap_or_else(Instant::now));
         let deadline = match self.command_started {
@@ -282,7 +316,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                     + self.limits.command_read_timeout
                     + transfer_allowance(self.reader.declared_bytes()),
             ),
-            None => (!self.flushed).then(|| self.write_deadline(is_full)),
+            None => (!self.flushed || is_full).then(|| self.write_deadline(is_full)),
         };
         let may_read = !is_full && !self.input_ended;
         let lacks_memory =
@@ -299,7 +333,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             // forbid is closed only on a read.
             let progress = self.poll_io(cx, may_read).map_err(|_| DISCONNECTED)?.is_ready();
             let retry_due = timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
-            match progress || retry_due || message == Some(Poll::Ready(true)) {
+            // Input comes first, since it may end with the client's leaving.
+            let is_unblocked = !progress
+                && self
+                    .session
+                    .blocked
+                    .as_mut()
+                    .is_some_and(|blocked| self.input_ended || blocked.poll(cx));
+            match progress || is_unblocked || retry_due || message == Some(Poll::Ready(true)) {
                 true => Poll::Ready(Ok(())),
                 false => Poll::Pending,
             }
@@ -312,7 +353,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             Ok(progress) => progress,
             Err(_) if is_mid_command => Err("timed out reading a command"),
             Err(_) if is_full => {
-                self.mode = InputMode::Rejecting(self.pipeline_limit_error(), 0);
+                self.reject_rest(self.pipeline_limit_error());
                 Ok(())
             }
             Err(_) => Err("timed out waiting for the client to read its replies"),
@@ -413,7 +454,11 @@ fn next_commands(
         match reader.next_command(input) {
             Ok(Some(command)) => {
                 args += command.len();
+                let may_block = command.first().is_some_and(|name| is_blocking(name));
                 commands.push(command);
+                if may_block {
+                    break;
+                }
             }
             Ok(None) => break,
             Err(fault) => return (commands, Some(fault)),

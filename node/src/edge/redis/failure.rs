@@ -65,7 +65,7 @@ impl From<CommandFailure> for RedisReply {
             CommandFailure::Request(error) => error.into(),
             CommandFailure::Rejected(reply) => reply,
             CommandFailure::Unfinished(_) => {
-                failure.after_partial_write("only some keys of a RENAME or COPY were written")
+                failure.after_partial_write("only some keys of a RENAME, COPY or pop were written")
             }
             CommandFailure::NotRun => Self::Error(format!("TRYAGAIN {NOTHING_STORED}{NOT_RUN}")),
             CommandFailure::ReplyTooLarge { wrote: false } => {

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::codec::RedisReply;
 use super::stats::RedisStats;
-use super::table::{ALL_COMMANDS, Command, KeyPositions, find};
+use super::table::{ALL_COMMANDS, Command, KeyPositions, find, is_blocking};
 use crate::edge::stats::{Operation, OperationStats, Protocol};
 use crate::glob::Matcher;
 
@@ -68,10 +68,12 @@ pub fn info(
     keyspace: String,
     requested: &[Bytes],
 ) -> RedisReply {
-    let connections = stats.connections.load(Relaxed);
+    let [connections, blocked] = [&stats.connections, &stats.blocked].map(|n| n.load(Relaxed));
     let sections: [(&str, &dyn Fn() -> String); 8] = [
         ("Server", &|| server(server_info)),
-        ("Clients", &|| format!("connected_clients:{connections}\r\nblocked_clients:0\r\n")),
+        ("Clients", &|| {
+            format!("connected_clients:{connections}\r\nblocked_clients:{blocked}\r\n")
+        }),
         ("Memory", &|| memory(server_info)),
         ("Persistence", &|| "loading:0\r\naof_enabled:1\r\n".to_string()),
         ("Stats", &|| statistics(stats)),
@@ -141,7 +143,8 @@ fn describe(command: &Command) -> RedisReply {
         KeyPositions::Fixed(first, last, step) => ((first, last, step), ""),
         KeyPositions::Counted(_) => ((0, 0, 0), "movablekeys"),
     };
-    let flags = [command.flag, "fast", movable]
+    let speed = if is_blocking(command.name.as_bytes()) { "blocking" } else { "fast" };
+    let flags = [command.flag, speed, movable]
         .into_iter()
         .filter(|flag| !flag.is_empty())
         .map(RedisReply::Simple);

@@ -5,7 +5,7 @@ use kvasir_core::redis::list::{ListEnd, ListOp};
 use kvasir_core::redis::{Condition, IndexRange, KeyCommand, KeyOp, OpResult, Output};
 
 use super::codec::RedisReply;
-use super::collection::{multi_pop_reply, parse_multi_pop, parse_pop_count};
+use super::collection::parse_pop_count;
 use super::command::{Parsed, error, integer, non_negative, number, plan_one, syntax_error};
 use super::output::{self, error_reply};
 use super::unsupported;
@@ -73,12 +73,6 @@ pub fn lpop(args: &[Bytes], _: u64) -> Parsed {
 
 pub fn rpop(args: &[Bytes], _: u64) -> Parsed {
     pop(args, ListEnd::Tail, "rpop")
-}
-
-pub fn lmpop(args: &[Bytes], _: u64) -> Parsed {
-    let (key, end, count) = parse_multi_pop(args, ["left", "right"])?;
-    let name = key.clone();
-    plan(key, ListOp::Pop(ENDS[end], count), |result| multi_pop_reply(name, result.output))
 }
 
 fn rotate(args: &[Bytes], from: ListEnd, to: ListEnd) -> Parsed {

@@ -136,6 +136,7 @@ fn plan(args: &[Bytes], (now_ms, read_us): ScriptTime<'_>) -> Result<CommandPlan
             Err(error("ERR Wrong number of args calling Redis command from script"))
         }
         (Run::Keys(plan), ..) => plan(args, now_ms),
+        (Run::Pop(parse), ..) => Ok(parse(args)?.plan()),
         (_, "copy" | "rename" | "renamenx", _) => Err(error(unsupported::several_keys(name))),
         (_, "time", _) => Err(info::time(read_us())),
         (_, "ping", [_]) => Err(RedisReply::Simple("PONG")),

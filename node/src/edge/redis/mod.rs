@@ -4,7 +4,7 @@
 //! - [`server`] accepts connections, `connection` does their I/O, [`session`] holds their state and
 //!   [`auth`] authenticates them.
 //! - [`codec`] parses commands and encodes replies, and [`table`] lists the commands.
-//! - [`keys`], [`counters`], [`hash`], [`set`], [`sorted_set`], [`list`], [`ttl`] and
+//! - [`keys`], [`counters`], [`hash`], [`set`], [`sorted_set`], [`list`], [`pop`], [`ttl`] and
 //!   [`introspection`] turn a command into per-key operations, which the coordinator applies to the
 //!   result of a quorum read.
 //! - Commands that arrive together, or form one transaction, run concurrently where that preserves
@@ -31,6 +31,7 @@ pub mod list;
 pub mod lua;
 mod order;
 mod output;
+pub mod pop;
 mod read_modify;
 pub mod refusals;
 mod rename;

@@ -321,7 +321,7 @@ impl RedisPort {
         }
         let bucket = String::from_utf8_lossy(bucket);
         Err(RedisReply::Error(format!(
-            "ERR WATCH, scripts, RENAME, COPY and writes to lists need atomic operations, which are off in this database. try: kvasir bucket set \
+            "ERR WATCH, scripts, RENAME, COPY, blocking pops and writes to lists need atomic operations, which are off in this database. try: kvasir bucket set \
              {bucket} --atomic conditional"
         )))
     }

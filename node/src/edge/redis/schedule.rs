@@ -1,8 +1,8 @@
 //! Divides a transaction into stages that run in turn, so that each key is used in only one.
 //!
-//! A key forms a *unit* with the keys that `RENAME` or `COPY` link it to. All commands of a unit
-//! run together, at the position of its last change. Only a flush separates the commands on a key,
-//! since it ends the key's life.
+//! A key forms a *unit* with the keys that `RENAME`, `COPY` or a pop link it to. All commands of a
+//! unit run together, at the position of its last change. Only a flush separates the commands on a
+//! key, since it ends the key's life.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -20,6 +20,8 @@ const FLUSH_BETWEEN: &str = "EXECABORT Transaction discarded because it flushes 
 /// Something that a transaction does to keys. Its position is the index of its command.
 pub(super) enum Action {
     Step(u8, KeyStep),
+    /// The step on one key of a pop from the first of several.
+    Alternative(u8, KeyStep),
     Transfer(usize, Transfer),
     /// A command that reads whole databases, such as `DBSIZE`.
     Survey(usize),
@@ -69,6 +71,8 @@ struct Units {
     /// By database: the members since its last flush, and the positions of its flushes.
     databases: [(HashMap<Bytes, usize>, Vec<usize>); DATABASES.len()],
     surveys: Vec<usize>,
+    /// The position and key of the last [`Action::Alternative`].
+    last_alternative: Option<(usize, usize)>,
 }
 
 impl Action {
@@ -80,6 +84,7 @@ impl Action {
     pub fn position(&self) -> usize {
         match self {
             Self::Step(_, KeyStep { position, .. })
+            | Self::Alternative(_, KeyStep { position, .. })
             | Self::Transfer(position, _)
             | Self::Survey(position)
             | Self::Flush(position, _) => *position,
@@ -100,11 +105,18 @@ impl Units {
             Action::Step(database, KeyStep { key, step, position, .. }) => {
                 return [Some(self.touch(*database, key, (Impact::of(step), *position))), None];
             }
+            Action::Alternative(database, KeyStep { key, position, .. }) => {
+                let member = self.touch(*database, key, (Impact::Value, *position));
+                let last = self.last_alternative.replace((*position, member));
+                let other =
+                    last.filter(|(at, _)| at == position).map_or(member, |(_, other)| other);
+                self.link([other, member]);
+                return [Some(member), None];
+            }
             Action::Transfer(position, Transfer { from, to, .. }) => {
                 let keys = [from, to]
                     .map(|(database, key)| self.touch(*database, key, (Impact::Value, *position)));
-                let [root, other] = keys.map(|member| self.root(member));
-                (self.members[other].parent, self.members[root].is_linked) = (root, true);
+                self.link(keys);
                 return keys.map(Some);
             }
             Action::Survey(position) => self.surveys.push(*position),
@@ -118,6 +130,11 @@ impl Units {
             }
         }
         [None; 2]
+    }
+
+    fn link(&mut self, members: [usize; 2]) {
+        let [root, other] = members.map(|member| self.root(member));
+        (self.members[other].parent, self.members[root].is_linked) = (root, true);
     }
 
     fn touch(&mut self, database: u8, key: &Bytes, change: (Impact, usize)) -> usize {
@@ -147,7 +164,7 @@ impl Units {
         member
     }
 
-    /// Returns the position at which a key's unit runs, and the unit's root if it has a transfer.
+    /// Returns the position at which a key's unit runs, and the unit's root if it is linked.
     fn place(&mut self, member: usize) -> (usize, Option<usize>) {
         let root = self.root(member);
         (self.members[root].last_change.1, self.members[root].is_linked.then_some(root))

@@ -8,6 +8,6 @@ mod ranges;
 pub use combine::{zdiff, zinter, zintercard, zunion};
 pub use members::{zadd, zcard, zincrby, zmscore, zrandmember, zrank, zrem, zrevrank, zscore};
 pub use ranges::{
-    zcount, zlexcount, zmpop, zpopmax, zpopmin, zrange, zrangebylex, zrangebyscore, zremrangebylex,
+    zcount, zlexcount, zpopmax, zpopmin, zrange, zrangebylex, zrangebyscore, zremrangebylex,
     zremrangebyrank, zremrangebyscore, zrevrange, zrevrangebylex, zrevrangebyscore, zscan,
 };

@@ -38,6 +38,8 @@ pub struct RedisStats {
     pub refusals: Refusals,
     problems: [AtomicU64; ERROR_CODES.len()],
     pub connections: AtomicU64,
+    /// Connections in a blocking pop.
+    pub blocked: AtomicU64,
     pub accepted: AtomicU64,
     /// Reads of existing and of missing keys.
     pub hits: AtomicU64,
@@ -98,7 +100,7 @@ impl Lookups {
 /// The counts of one pipeline, published on drop. All its commands share one latency.
 pub(super) struct PipelineStats<'a> {
     stats: &'a RedisStats,
-    started: Instant,
+    pub started: Instant,
     counts: [Counts; Operation::ALL.len()],
     replies: u64,
     _in_flight: GaugeGuard<'a>,

@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use super::codec::RedisReply;
 use super::command::{CommandPlan, integer};
+use super::pop::{self, MultiPop};
 use super::{counters, hash, introspection, keys, list, set, sorted_set, ttl};
 
 /// How a command is run.
@@ -14,6 +15,8 @@ use super::{counters, hash, introspection, keys, list, set, sorted_set, ttl};
 pub enum Run {
     /// As operations on keys, planned from the arguments and the time in Unix milliseconds.
     Keys(fn(&[Bytes], u64) -> Result<CommandPlan, RedisReply>),
+    /// As a pop from the first of several keys, which may wait.
+    Pop(fn(&[Bytes]) -> Result<MultiPop, RedisReply>),
     /// As a Lua script.
     Script,
     /// `PUBLISH`, of which a pipeline can have many in flight.
@@ -75,6 +78,7 @@ macro_rules! commands {
 }
 
 const PAIRS: KeyPositions = KeyPositions::Fixed(1, -1, 2);
+const ALL_BUT_LAST: KeyPositions = KeyPositions::Fixed(1, -2, 1);
 const TWO: KeyPositions = KeyPositions::Fixed(1, 2, 1);
 const SECOND: KeyPositions = KeyPositions::Fixed(2, 2, 1);
 const COUNTED: KeyPositions = KeyPositions::Counted(1);
@@ -84,6 +88,12 @@ commands! {
     "acl" -2 "" NONE Run::Session;
     "append" 3 "write" ONE Run::Keys(keys::append);
     "auth" -2 "" NONE Run::Session;
+    "blmpop" -5 "write" DECLARED Run::Pop(pop::blmpop);
+    "blpop" -3 "write" ALL_BUT_LAST Run::Pop(pop::blpop);
+    "brpop" -3 "write" ALL_BUT_LAST Run::Pop(pop::brpop);
+    "bzmpop" -5 "write" DECLARED Run::Pop(pop::bzmpop);
+    "bzpopmax" -3 "write" ALL_BUT_LAST Run::Pop(pop::bzpopmax);
+    "bzpopmin" -3 "write" ALL_BUT_LAST Run::Pop(pop::bzpopmin);
     "client" -2 "" NONE Run::Session;
     "cluster" -2 "" NONE Run::Session;
     "command" -1 "" NONE Run::Session;
@@ -139,7 +149,7 @@ commands! {
     "linsert" 5 "write" ONE Run::Keys(list::linsert);
     "llen" 2 "readonly" ONE Run::Keys(list::llen);
     "lmove" 5 "write" TWO Run::Keys(list::lmove);
-    "lmpop" -4 "write" COUNTED Run::Keys(list::lmpop);
+    "lmpop" -4 "write" COUNTED Run::Pop(pop::lmpop);
     "lpop" -2 "write" ONE Run::Keys(list::lpop);
     "lpos" -3 "readonly" ONE Run::Keys(list::lpos);
     "lpush" -3 "write" ONE Run::Keys(list::lpush);
@@ -216,7 +226,7 @@ commands! {
     "zinter" -3 "readonly" COUNTED Run::Keys(sorted_set::zinter);
     "zintercard" -3 "readonly" COUNTED Run::Keys(sorted_set::zintercard);
     "zlexcount" 4 "readonly" ONE Run::Keys(sorted_set::zlexcount);
-    "zmpop" -4 "write" COUNTED Run::Keys(sorted_set::zmpop);
+    "zmpop" -4 "write" COUNTED Run::Pop(pop::zmpop);
     "zmscore" -3 "readonly" ONE Run::Keys(sorted_set::zmscore);
     "zpopmax" -2 "write" ONE Run::Keys(sorted_set::zpopmax);
     "zpopmin" -2 "write" ONE Run::Keys(sorted_set::zpopmin);
@@ -254,6 +264,12 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
     BY_NAME.get(&packed(name)?).copied()
 }
 
+/// Whether a command of this name may wait for an item.
+pub(super) fn is_blocking(name: &[u8]) -> bool {
+    matches!(name, [b'b' | b'B', ..])
+        && find(name).is_some_and(|command| matches!(command.run, Run::Pop(_)))
+}
+
 #[cfg(test)]
 mod tests {
     use kvasir_core::access::Rights;
@@ -283,7 +299,7 @@ mod tests {
             assert_eq!(found, keys, "{line}");
         }
         assert!(find(b"\0get").is_none() && find(b"\x03get").is_none() && find(b"").is_none());
-        assert!(find(b"blpop").is_none() && find(&[b'a'; 40]).is_none());
+        assert!(find(b"blmove").is_none() && find(&[b'a'; 40]).is_none());
         assert!(
             !find(b"get").unwrap().accepts_arg_count(3)
                 && !find(b"del").unwrap().accepts_arg_count(1)
@@ -305,9 +321,14 @@ mod tests {
 
     #[test]
     fn keys_are_found_after_their_count() {
-        for line in
-            ["zunion 2 a b withscores", "lmpop 2 a b left", "eval s 2 a b c", "mset a 1 b 2"]
-        {
+        for line in [
+            "zunion 2 a b withscores",
+            "lmpop 2 a b left",
+            "blpop a b 0",
+            "bzmpop 0 2 a b min",
+            "eval s 2 a b c",
+            "mset a 1 b 2",
+        ] {
             let args = words(line);
             assert_eq!(find(&args[0]).unwrap().keys_of(&args), ["a", "b"], "{line}");
         }

@@ -34,8 +34,9 @@ use super::stats::RedisStats;
 use crate::backpressure::{Pressure, PressureStats, Quota, Quotas};
 use crate::coordinator::{
     Coordinator, DeleteOutcome, DeleteRequest, GetOutcome, GetRequest, Interpreter, KeysRequest,
-    LinkedRequest, LinkedResult, ListPage, ListRequest, PutOutcome, PutRequest, RequestError,
-    ResultCallback, SubtreeState, TransferError, TransferOutcome, TransferRequest,
+    LinkedRequest, LinkedResult, ListPage, ListRequest, PendingPop, PopRequest, PutOutcome,
+    PutRequest, RequestError, ResultCallback, SubtreeState, TransferError, TransferOutcome,
+    TransferRequest,
 };
 use crate::coordinator::{ScriptRequest, WatchOutcome, WatchRequest};
 use crate::edge::access::Access;
@@ -128,6 +129,10 @@ impl Coordinator for EmptyStore {
 
     fn subtree_state(&self, _: Subtree, _: Instant) -> LocalBoxFuture<'_, Option<SubtreeState>> {
         async { None }.boxed_local()
+    }
+
+    fn blocking_pop(&self, _: PopRequest) -> Result<PendingPop, RequestError> {
+        Err(RequestError::NotFormed)
     }
 
     fn watch(

@@ -16,9 +16,9 @@ const GROUPS: &[(&str, &str)] = &[
         "Kvasir has no bitmaps or HyperLogLog. try: a set, or separate counters",
     ),
     (
-        "blpop brpop blmove brpoplpush blmpop bzpopmin bzpopmax bzmpop",
-        "Kvasir has no blocking pops, and is not meant for job queues: a list or sorted set is one \
-         record, which slows down as it fills. try: a message queue",
+        "blmove brpoplpush",
+        "Kvasir cannot move an item between keys. try: BLPOP, or a sorted set with a visibility \
+         timeout",
     ),
     (
         "xadd xread xreadgroup xrange xrevrange xlen xdel xack xgroup xtrim xclaim xautoclaim xpending xinfo xsetid",

@@ -71,6 +71,42 @@ def celery_broker(urls):
     assert results.recv() == 42
 
 
+def celery_restore(urls):
+    """A worker that stops gives back the tasks that it has fetched ahead."""
+    from celery import Celery
+
+    client, app = redis.from_url(urls[2]), Celery(broker=urls[1])
+
+    @app.task(name="later")
+    def later():
+        pass
+
+    Celery(broker=urls[0]).send_task("later", countdown=600)
+    worker = multiprocessing.get_context("fork").Process(target=lambda: app.Worker(pool="solo").start(), daemon=True)
+    worker.start()
+    while worker.is_alive() and not client.hlen("unacked"):
+        time.sleep(0.1)
+    time.sleep(1)
+    if not worker.is_alive():
+        sys.exit("the worker ended by itself")
+    worker.terminate()
+    worker.join()
+    assert client.llen("celery") == 1, "the task did not return to its queue"
+
+
+def huey_acks(urls):
+    from huey import RedisHuey
+
+    producer, consumer = (RedisHuey(url=url, acks=True).storage for url in urls[:2])
+    with accepted("enqueueing"):
+        producer.enqueue(b"job")
+    try:
+        assert consumer.reserve()[0] == b"job"
+    except redis.ResponseError:
+        assert producer.queue_size() == 1, "the worker failed after it took the job"
+        raise
+
+
 def rq(urls):
     from rq import Queue, SimpleWorker
 

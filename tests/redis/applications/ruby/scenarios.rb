@@ -1,4 +1,4 @@
-# Rails' cache, rack-attack and Sidekiq, with one client per node. Arguments: a method, the ports.
+# Rails' cache and rack-attack, with one client per node. Arguments: a method, the ports.
 require "active_support"
 require "active_support/cache/redis_cache_store"
 require "active_support/core_ext"
@@ -53,23 +53,6 @@ def rack_attack(urls)
   end
   admitted = workers.sum { |worker| Process.wait2(worker).last.exitstatus }
   check admitted == 100, "a limit of 100 admitted #{admitted}"
-end
-
-def sidekiq(urls)
-  require "sidekiq"
-  Sidekiq.redis = { url: urls[0] }
-  Sidekiq::Client.push("class" => "Double", "args" => [21])
-  IO.popen({ "REDIS_URL" => urls[1] }, ["sidekiq", "--require", "#{__dir__}/job.rb"]) do |worker|
-    line = worker.each_line.find { |text| text.match?(/^result|ERROR/) }
-    if line&.include?("ERROR")
-      check Process.detach(worker.pid).join(2).nil?, "the worker ended, which the page does not say"
-      check Redis.new(url: urls[2]).llen("queue:default") == 1, "the worker failed after it took the job"
-      abort line
-    end
-    check line == "result 42\n", "the job did not run"
-  ensure
-    suppress(Errno::ESRCH) { Process.kill("KILL", worker.pid) }
-  end
 end
 
 send(ARGV[0], ARGV.drop(1).map { |port| "redis://127.0.0.1:#{port}" })

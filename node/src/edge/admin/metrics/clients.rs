@@ -22,8 +22,7 @@ impl MetricsPage {
         let redis_series = Operation::ALL.map(|op| {
             ([("api", "redis"), ("op", op.name())], redis.requests.get(Protocol::Redis, op))
         });
-        let redis_series =
-            redis_series.into_iter().filter(|([_, (_, op)], _)| *op != Operation::Watch.name());
+
         self.requests(&Vec::from_iter(http_series.into_iter().chain(redis_series)));
         let labels: Vec<_> = Code::ALL
             .iter()

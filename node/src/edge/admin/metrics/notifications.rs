@@ -1,4 +1,4 @@
-//! The metrics of watches and Pub/Sub.
+//! The metrics of watches, blocking pops and Pub/Sub.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
@@ -12,6 +12,7 @@ impl MetricsPage {
         let (pubsub, read) = (&redis.pubsub, |count: &AtomicU64| count.load(Relaxed));
         for (name, help, value) in [
             ("watchers", "HTTP requests that wait for a change.", &http.watchers),
+            ("redis_blocked_clients", "Redis connections in a blocking pop.", &redis.blocked),
             ("pubsub_subscribers", "Redis connections with subscriptions.", &pubsub.subscribers),
             (
                 "pubsub_waiting_bytes",
@@ -23,6 +24,16 @@ impl MetricsPage {
         }
         for (name, help, count) in [
             ("watch_reads_total", "Reads of watched keys.", &coordination.watch_reads),
+            (
+                "redis_pops_undone_total",
+                "Blocking pops whose client had left, and whose items went back.",
+                &coordination.pops_undone,
+            ),
+            (
+                "redis_pops_lost_total",
+                "Blocking pops whose items may be lost.",
+                &coordination.pops_lost,
+            ),
             (
                 "pubsub_published_total",
                 "Messages that this node's clients published.",

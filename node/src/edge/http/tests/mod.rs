@@ -37,8 +37,8 @@ use super::stats::HttpStats;
 use crate::backpressure::{Pressure, PressureStats, Quota, Quotas};
 use crate::coordinator::{
     Acks, ConflictMode, Coordinator, DeleteOutcome, DeleteRequest, Durability, GetOutcome,
-    GetRequest, KeysRequest, PutOutcome, PutRequest, RequestError, Responders, ResultCallback,
-    SubtreeState,
+    GetRequest, KeysRequest, PendingPop, PopRequest, PutOutcome, PutRequest, RequestError,
+    Responders, ResultCallback, SubtreeState,
 };
 use crate::coordinator::{
     LinkedRequest, LinkedResult, ListPage, ListRequest, ListedKey, TransferError, TransferOutcome,
@@ -241,6 +241,10 @@ impl Coordinator for MemoryCoordinator {
     fn subtree_state(&self, part: Subtree, _: Instant) -> LocalBoxFuture<'_, Option<SubtreeState>> {
         let etag = format!("{}of{}", self.write_count.get(), part.index);
         async move { Some(SubtreeState { etag, owners: 3, replicas: 3 }) }.boxed_local()
+    }
+
+    fn blocking_pop(&self, _: PopRequest) -> Result<PendingPop, RequestError> {
+        Err(RequestError::NotFormed)
     }
 
     fn watch(

@@ -18,6 +18,7 @@ use super::super::reply_limits::{self, CostlyReplies};
 use super::super::run::{RedisPort, TIMEOUTS_MAX, bucket};
 use super::super::schedule::{Action, DeferredKey, Schedule, Stage};
 use super::super::stats::{Lookups, PipelineStats};
+use super::super::table::{Run, find};
 use super::super::watch::Watch;
 use super::{QueuedCommand, Session};
 use crate::backpressure::UnreadBytes;
@@ -36,6 +37,8 @@ struct Transaction {
     actions: Vec<Action>,
     /// The replies of the commands without steps. Those that have yet to run have a null.
     replies: Vec<(usize, RedisReply)>,
+    /// The pops from the first of several keys.
+    multi_pops: BTreeSet<usize>,
     /// Surveys and flushes.
     database_commands: BTreeMap<usize, Vec<Bytes>>,
     connection_commands: Vec<(usize, Vec<Bytes>)>,
@@ -140,6 +143,13 @@ impl Session {
         plan.resolve_invalid_keys();
         plan.mark_past_deadlines(port.now_ms());
         port.validation_error(&bucket, &plan).map_or(Ok(()), Err)?;
+        if plan.steps.len() > 1
+            && find(name.as_bytes()).is_some_and(|command| matches!(command.run, Run::Pop(_)))
+        {
+            port.require_atomic(&bucket)?;
+            transaction.multi_pops.insert(transaction.plans.len());
+            return Ok(plan);
+        }
         let modified = transaction.read_keys.add(self.database, &plan);
         if !(modified.is_empty()
             || port.buckets.atomic(&bucket).is_off()
@@ -168,7 +178,8 @@ impl Session {
         reply_bytes: &Rc<UnreadBytes>,
         stats: &mut PipelineStats<'_>,
     ) -> Result<Vec<RedisReply>, RedisReply> {
-        let Transaction { databases, plans, actions, database_commands, .. } = transaction;
+        let Transaction { databases, plans, actions, database_commands, multi_pops, .. } =
+            transaction;
         let _permit = match port.admit(plans) {
             Ok(permit) => permit,
             Err(refusal) => return Ok(transaction.refuse(&refusal)),
@@ -178,7 +189,10 @@ impl Session {
             .replies
             .drain(..)
             .for_each(|(position, reply)| results.set_reply(position, reply));
-        actions.extend(steps.into_iter().map(|step| Action::Step(databases[step.position], step)));
+        actions.extend(steps.into_iter().map(|step| match multi_pops.contains(&step.position) {
+            true => Action::Alternative(databases[step.position], step),
+            false => Action::Step(databases[step.position], step),
+        }));
         actions.sort_by_key(Action::position);
         let Schedule { stages, deferred } =
             Schedule::new(take(actions), |key| results.add_probe(key))?;
@@ -253,9 +267,10 @@ impl Session {
         let mut lookups = Lookups::default();
         for pair in actions.iter().zip(outcomes) {
             match pair {
-                (Action::Step(_, step), LinkedResult::Command(result)) => {
-                    results.record(step.origin, Some(result), &port.gate, &mut lookups)
-                }
+                (
+                    Action::Step(_, step) | Action::Alternative(_, step),
+                    LinkedResult::Command(result),
+                ) => results.record(step.origin, Some(result), &port.gate, &mut lookups),
                 (Action::Transfer(position, transfer), LinkedResult::Transfer(outcome)) => {
                     let reply =
                         port.transfer_reply(transfer, outcome.map_err(TransferError::TooLarge));
@@ -280,6 +295,11 @@ impl Session {
             match action {
                 Action::Step(database, KeyStep { key, step, .. }) => {
                     steps.push(LinkedStep::Command((bucket(*database), key.clone()), step.clone()))
+                }
+                Action::Alternative(database, KeyStep { key, step, position, .. }) => {
+                    databases.insert(*database);
+                    let name = (bucket(*database), key.clone());
+                    steps.push(LinkedStep::Alternative(*position, name, step.clone()));
                 }
                 Action::Transfer(_, transfer) => {
                     databases.extend([transfer.from.0, transfer.to.0]);

@@ -3,6 +3,7 @@
 //! A *session command* is any command that is not planned as operations on keys, such as `SELECT`,
 //! `SCAN` or `RENAME`.
 
+mod blocking;
 mod exec;
 mod pubsub;
 mod setup;
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 use super::auth::{ClientAuth, required_rights};
 use super::codec::RedisReply;
 use super::command::{CommandPlan, database, value_too_long};
+use super::pop::MultiPop;
 use super::rename::Transfer;
 use super::reply_buffer::ReplyBuffer;
 use super::run::RedisPort;
@@ -33,6 +35,7 @@ use crate::planted::{Bug, is_planted};
 use crate::pubsub::{PublishReceipt, Subscriber};
 use crate::remote::RemoteClient;
 use crate::time_slice::pause;
+use blocking::Blocked;
 
 /// A command that can be queued for `EXEC`.
 enum QueuedCommand {
@@ -46,6 +49,8 @@ enum QueuedCommand {
 enum ParsedCommand {
     Ready(QueuedCommand),
     Script(&'static str),
+    /// A pop that waits or has several keys, outside a transaction.
+    Pop(&'static str, MultiPop),
     /// A `PUBLISH` outside a transaction.
     Publish,
 }
@@ -88,6 +93,7 @@ pub struct Session {
     failed_watches: FailedWatches,
     /// Present while the client has subscriptions.
     pub subscriber: Option<Subscriber>,
+    pub blocked: Option<Blocked>,
     pub should_close: bool,
     /// The earliest time at which the current commands can have arrived.
     pub arrived: Instant,
@@ -117,12 +123,14 @@ impl Session {
             watch: None,
             failed_watches: FailedWatches::default(),
             subscriber: None,
+            blocked: None,
             should_close: false,
             arrived: Instant::now(),
         }
     }
 
-    /// Runs commands that arrived together and writes their replies in order.
+    /// Runs commands that arrived together and writes their replies in order. Only the last may
+    /// be a blocking pop.
     pub async fn handle_pipeline(
         &mut self,
         port: &RedisPort,
@@ -138,6 +146,12 @@ impl Session {
                     stats.received(Operation::Other, &args);
                     self.run_pending(port, &mut pending, out, stats).await;
                     published.push(self.publish(port, &args).await);
+                    continue;
+                }
+                Ok(ParsedCommand::Pop(name, pop)) => {
+                    self.flush_published(&mut published, out, stats).await;
+                    self.run_pending(port, &mut pending, out, stats).await;
+                    Box::pin(self.pop(port, (name, &args, &pop), out, stats)).await;
                     continue;
                 }
                 Ok(ParsedCommand::Script(command)) => {
@@ -160,38 +174,49 @@ impl Session {
                 }
                 Ok(_) | Err(_) => self.run_pending(port, &mut pending, out, stats).await,
             }
-            let reply = match (parsed, &mut self.queue) {
-                (Err(reply), queue) => {
-                    self.transaction_aborted |= queue.is_some();
-                    reply
-                }
-                (Ok(QueuedCommand::Invalid(_, reply)), None) => reply,
-                (Ok(QueuedCommand::Session(args)), None) => {
-                    let reply = self.run_session_command(port, &args, stats).await;
-                    reply_limits::admit(reply, None, &port.gate)
-                }
-                (Ok(QueuedCommand::Session(args)), Some(_)) if bypasses_queue(&args[0]) => {
-                    self.run_session_command(port, &args, stats).await
-                }
-                (Ok(queued), Some(_)) => match self.enqueue(port, queued, &args) {
-                    Ok(()) => {
-                        self.write_reply(operation, &RedisReply::Simple("QUEUED"), out, stats);
-                        continue;
-                    }
-                    Err(reply) => reply,
-                },
-                (Ok(QueuedCommand::Keys(..)), None) => {
-                    unreachable!("it is pending")
-                }
-            };
-            stats.completed_as(args.first().map_or(b"", |name| name), operation, &reply);
-            self.write_reply(operation, &reply, out, stats);
+            self.run_or_enqueue(port, (parsed, &args, operation), out, stats).await;
             if self.should_close {
                 return;
             }
         }
         self.flush_published(&mut published, out, stats).await;
         self.run_pending(port, &mut pending, out, stats).await;
+    }
+
+    /// Replies to a command that does not run together with its neighbours.
+    async fn run_or_enqueue(
+        &mut self,
+        port: &RedisPort,
+        (parsed, args, operation): (Result<QueuedCommand, RedisReply>, &[Bytes], Operation),
+        out: &mut ReplyBuffer,
+        stats: &mut PipelineStats<'_>,
+    ) {
+        let reply = match (parsed, &mut self.queue) {
+            (Err(reply), queue) => {
+                self.transaction_aborted |= queue.is_some();
+                reply
+            }
+            (Ok(QueuedCommand::Invalid(_, reply)), None) => reply,
+            (Ok(QueuedCommand::Session(args)), None) => {
+                let reply = self.run_session_command(port, &args, stats).await;
+                reply_limits::admit(reply, None, &port.gate)
+            }
+            (Ok(QueuedCommand::Session(args)), Some(_)) if bypasses_queue(&args[0]) => {
+                self.run_session_command(port, &args, stats).await
+            }
+            (Ok(queued), Some(_)) => match self.enqueue(port, queued, args) {
+                Ok(()) => {
+                    self.write_reply(operation, &RedisReply::Simple("QUEUED"), out, stats);
+                    return;
+                }
+                Err(reply) => reply,
+            },
+            (Ok(QueuedCommand::Keys(..)), None) => {
+                unreachable!("it is pending")
+            }
+        };
+        stats.completed_as(args.first().map_or(b"", |name| name), operation, &reply);
+        self.write_reply(operation, &reply, out, stats);
     }
 
     /// Awaits the pending `PUBLISH` commands and writes their replies.
@@ -261,6 +286,17 @@ impl Session {
                             .for_each(|(_, step)| step.op.fix_deadline(port.now_ms()));
                     }
                     self.authorize(port, command.name, &planned)?;
+                    QueuedCommand::Keys(command.name, planned)
+                }
+                Err(reply) => QueuedCommand::Invalid(command.name, reply),
+            },
+            Run::Pop(parse) => match parse(args) {
+                Ok(pop) => {
+                    let planned = pop.plan();
+                    self.authorize(port, command.name, &planned)?;
+                    if self.queue.is_none() && (pop.timeout.is_some() || pop.keys.len() > 1) {
+                        return Ok(ParsedCommand::Pop(command.name, pop));
+                    }
                     QueuedCommand::Keys(command.name, planned)
                 }
                 Err(reply) => QueuedCommand::Invalid(command.name, reply),

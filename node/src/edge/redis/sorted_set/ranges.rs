@@ -7,7 +7,7 @@ use kvasir_core::redis::sorted_set::{MemberFilter, Selection, SortedSetOp};
 use kvasir_core::redis::{IndexRange, KeyOp, Output, RedisType, Score};
 
 use crate::edge::redis::codec::RedisReply;
-use crate::edge::redis::collection::{multi_pop_reply, parse_multi_pop, parse_pop_count, scan};
+use crate::edge::redis::collection::{parse_pop_count, scan};
 use crate::edge::redis::command::{Parsed, error, integer, plan_op, syntax_error};
 use crate::edge::redis::output;
 
@@ -191,12 +191,6 @@ pub fn zpopmin(args: &[Bytes], _: u64) -> Parsed {
 
 pub fn zpopmax(args: &[Bytes], _: u64) -> Parsed {
     plan_pop(args, true)
-}
-
-pub fn zmpop(args: &[Bytes], _: u64) -> Parsed {
-    let (key, end, count) = parse_multi_pop(args, ["min", "max"])?;
-    let name = key.clone();
-    plan(key, pop(count, end == 1), |popped| multi_pop_reply(name, popped))
 }
 
 pub fn zscan(args: &[Bytes], _: u64) -> Parsed {

@@ -1,0 +1,168 @@
+//! Pops from several keys outside a transaction. While a session is blocked, its connection keeps
+//! reading, to notice if the client leaves, but runs no further command.
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::task::Context;
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvasir_core::access::Rights;
+use kvasir_core::redis::CommandError;
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::super::codec::RedisReply;
+use super::super::failure::CommandFailure;
+use super::super::output::error_reply;
+use super::super::pop::{self, MultiPop};
+use super::super::reply_buffer::ReplyBuffer;
+use super::super::run::RedisPort;
+use super::super::stats::{PipelineStats, RedisStats};
+use super::{Session, error};
+use crate::coordinator::{PendingPop, PopOutcome, PopRequest, RequestError, WaitEnd};
+use crate::edge::budget::BudgetReservation;
+use crate::edge::stats::Operation;
+
+const TOO_MANY_WAITERS: &str = "TRYAGAIN nothing was stored: this node has reached its limit of \
+     blocked clients or keys. try: spread the clients over more nodes";
+
+/// A blocking pop in progress.
+pub struct Blocked {
+    name: &'static str,
+    is_nested: bool,
+    pending: PendingPop,
+    started: Instant,
+    timer: Option<Pin<Box<Sleep>>>,
+    is_done: bool,
+    _keys: BudgetReservation,
+    _counted: BlockedGauge,
+}
+
+struct BlockedGauge(Arc<RedisStats>);
+
+impl Drop for BlockedGauge {
+    fn drop(&mut self) {
+        self.0.blocked.fetch_sub(1, Relaxed);
+    }
+}
+
+impl Blocked {
+    /// Returns whether [`Session::unblock`] is due.
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> bool {
+        if self.timer.take_if(|timer| timer.as_mut().poll(cx).is_ready()).is_some() {
+            self.pending.end(WaitEnd::Timeout);
+        }
+        self.is_done = self.pending.is_done(cx.waker());
+        self.is_done
+    }
+
+    /// Closes the connection without a reply, unless a pop under way finds an item. Clients do not
+    /// expect a null before their timeout, but they do reconnect.
+    pub fn cancel(&self) {
+        self.pending.end(WaitEnd::Cancel);
+    }
+}
+
+impl Session {
+    /// Replies to a pop, or blocks the session.
+    pub(super) async fn pop(
+        &mut self,
+        port: &RedisPort,
+        (name, args, pop): (&'static str, &[Bytes], &MultiPop),
+        out: &mut ReplyBuffer,
+        stats: &mut PipelineStats<'_>,
+    ) {
+        let operation = pop.timeout.map_or(Operation::Put, |_| Operation::Watch);
+        stats.received(operation, args);
+        let reply = match pop.timeout {
+            None => self.pop_first(port, pop).await,
+            Some(timeout) => match self.block(port, (name, pop), timeout).await {
+                Ok(()) => return,
+                Err(reply) => reply,
+            },
+        };
+        stats.completed_as(name.as_bytes(), operation, &reply);
+        self.write_reply(operation, &reply, out, stats);
+    }
+
+    async fn pop_first(&self, port: &RedisPort, pop: &MultiPop) -> RedisReply {
+        let (reply_bytes, deadline) = (port.new_reply_counter(), port.deadline());
+        for key in &pop.keys {
+            if Instant::now() >= deadline {
+                return CommandFailure::NotRun.into();
+            }
+            let plans = vec![pop.plan_on(vec![key.clone()])];
+            let reply = port.run((self.database, self.arrived), plans, &reply_bytes).await.pop();
+            if let Some(reply) = reply.filter(|reply| *reply != RedisReply::NullArray) {
+                return reply;
+            }
+        }
+        RedisReply::NullArray
+    }
+
+    async fn block(
+        &mut self,
+        port: &RedisPort,
+        (name, pop): (&'static str, &MultiPop),
+        timeout: Duration,
+    ) -> Result<(), RedisReply> {
+        let bucket = port.prepare(self.database).await?;
+        port.require_atomic(&bucket)?;
+        pop.plan().size_error(port.value_max_bytes).map_or(Ok(()), Err)?;
+        port.gate.check_response_budget()?;
+        let bytes = pop.keys.iter().map(Bytes::len).sum();
+        let reserved =
+            port.budget.reserve(bytes).ok_or_else(|| error(port.no_memory("command", bytes)))?;
+        // Copied, so that they do not keep the connection's input buffer alive.
+        let keys = pop.keys.iter().map(|key| (bucket.clone(), Bytes::copy_from_slice(key)));
+        let request = PopRequest { keys: keys.collect(), pop: pop.pop, timeout: port.timeout };
+        let pending = match port.coordinator.blocking_pop(request) {
+            Err(RequestError::Overloaded { .. }) => return Err(error(TOO_MANY_WAITERS)),
+            pending => pending?,
+        };
+        port.stats.blocked.fetch_add(1, Relaxed);
+        self.blocked = Some(Blocked {
+            name,
+            is_nested: pop.is_nested,
+            pending,
+            started: Instant::now(),
+            timer: (!timeout.is_zero()).then(|| Box::pin(sleep(timeout))),
+            is_done: false,
+            _keys: reserved,
+            _counted: BlockedGauge(port.stats.clone()),
+        });
+        Ok(())
+    }
+
+    /// Replies to the blocking pop if it has ended.
+    pub fn unblock(&mut self, port: &RedisPort, out: &mut ReplyBuffer) {
+        let Some(blocked) = self.blocked.take_if(|blocked| blocked.is_done) else { return };
+        // The client may have lost its rights while it waited. Its items then go back.
+        let access = (self.database, Rights::READ | Rights::WRITE);
+        let authorized = match port.access.is_open() {
+            true => Ok(()),
+            false => self.client_auth.authorize(&port.access, blocked.name, access),
+        };
+        let reply = match authorized.map(|()| blocked.pending.into_outcome()) {
+            Ok(PopOutcome::Items(items)) => {
+                pop::reply(items.key.1, items.result.output, blocked.is_nested)
+            }
+            Ok(PopOutcome::TimedOut) => RedisReply::NullArray,
+            Ok(PopOutcome::WrongType) => error_reply(CommandError::WrongType),
+            Ok(PopOutcome::Failed(failure)) => match port.check_unlocked(self.database) {
+                Err(loading) if !failure.may_be_stored() => loading,
+                _ => failure.into(),
+            },
+            Ok(PopOutcome::Cancelled) => {
+                self.should_close = true;
+                return;
+            }
+            Err(denial) => denial,
+        };
+        let stats = &mut PipelineStats::start(&port.stats, 1);
+        stats.started = blocked.started;
+        stats.completed_as(blocked.name.as_bytes(), Operation::Watch, &reply);
+        self.write_reply(Operation::Watch, &reply, out, stats);
+    }
+}

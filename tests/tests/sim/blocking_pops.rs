@@ -1,0 +1,347 @@
+//! Blocking pops deliver each item once, in order and soon, whatever ends a wait.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use hyper::Method;
+use kvasir::planted::Planted;
+use kvasir_storage::disk::memory::Crash;
+use kvasir_tests::load::resp::RedisClient;
+use kvasir_tests::sim::{NetworkConditions, run, seeds};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::{Instant, sleep};
+
+use crate::bucket_modes::owners_and_others;
+use crate::database::{Database, reply_text, sleep_secs};
+use crate::large_collections::{fill, total};
+use crate::latency::delay_all_links;
+use crate::redis_lists::{assert_replies, cluster};
+
+const ROUND_TRIP: Duration = Duration::from_millis(20);
+const CLOSED: &str = "-CLOSED";
+const UNDONE: &str = "kvasir_redis_pops_undone_total";
+
+/// Sends a pipeline. Commands and replies are separated by `; `.
+async fn send(client: &RedisClient, host: usize, lines: &str) -> String {
+    let words = |line: &str| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+    match client.send(&format!("n{host}:6379"), &Vec::from_iter(lines.split("; ").map(words))).await
+    {
+        Ok(replies) => Vec::from_iter(replies.iter().map(reply_text)).join("; "),
+        Err(_) => CLOSED.to_owned(),
+    }
+}
+
+/// Starts a client, which disconnects if it is aborted.
+async fn start(db: &Database, host: usize, lines: &'static str) -> JoinHandle<String> {
+    let client = db.redis_client(Duration::from_secs(600));
+    let task = spawn_local(async move { send(&client, host, lines).await });
+    sleep(Duration::from_millis(2)).await;
+    task
+}
+
+/// Returns five nodes on slow links, the owners of the key `k`, and another node.
+async fn slow_cluster() -> (Database, Vec<usize>, usize) {
+    let db = cluster(5, &[]).await;
+    let (owners, others) = owners_and_others(&db, "redis-0").await;
+    delay_all_links(&db, 5, ROUND_TRIP);
+    (db, owners, others[0])
+}
+
+/// Times from the start of a pop that fall into each of its phases, and after its end.
+fn moments() -> impl Iterator<Item = Duration> {
+    (0..9).map(|trips| ROUND_TRIP * trips + ROUND_TRIP / 4)
+}
+
+#[test]
+fn waiters_are_served_in_order_of_arrival_and_of_keys() {
+    run(async {
+        let db = &cluster(5, &[]).await;
+        let mut waiters = Vec::new();
+        for lines in [
+            "BZPOPMIN k 0",
+            "BLPOP none k 0",
+            "SET s 1; BRPOP k 0; GET s",
+            "BLMPOP 0 1 k LEFT COUNT 5",
+            "BLPOP k 300",
+        ] {
+            waiters.push(start(db, 0, lines).await);
+            sleep_secs(30).await;
+        }
+        assert!(db.command(0, "INFO clients").await.contains("blocked_clients:5"));
+        assert_replies(db, &[1], &[("GETSET s 2", "1"), ("RPUSH k a", "1")]).await;
+        sleep_secs(1).await;
+        assert_replies(db, &[1], &[("RPUSH k b c d", "3")]).await;
+        sleep_secs(1).await;
+        assert_replies(db, &[2], &[("ZADD k 2 y 1 x", "2")]).await;
+        let replies = Vec::from_iter(join_all(waiters).await.into_iter().flatten());
+        assert_eq!(replies, ["k x 1", "k a", "OK; k d; 2", "k b c", ""]);
+        let script = [
+            ("RPUSH l 1 2", "2"),
+            ("BLPOP none k l 0", "-WRONGTYPE"),
+            ("BLPOP none l k 0.001", "l 1"),
+            ("LMPOP 3 none l k LEFT", "l 2"),
+        ];
+        assert_replies(db, &[0], &script).await;
+    });
+}
+
+#[test]
+fn nothing_blocks_in_a_transaction_or_script() {
+    run(async {
+        let db = &cluster(5, &[]).await;
+        let lines = "MULTI; RPUSH b 1 2; BLPOP a b 0; DBSIZE; RPUSH a 3; BLPOP a b 0; BLPOP a 0; LLEN b; EXEC";
+        let reply = start(db, 0, lines).await.await.unwrap();
+        assert!(reply.ends_with("QUEUED; 2 b 1 1 1 a 3  1"), "{reply}");
+        let script = [
+            ("EVAL return(redis.call('BLPOP','b','a',0)) 1 b", "-CROSSSLOT"),
+            ("EVAL return(redis.call('BLPOP','b',0)) 1 b", "b 2"),
+            ("EVAL return(redis.call('BLPOP','b',0)) 1 b", ""),
+        ];
+        assert_replies(db, &[1], &script).await;
+    });
+}
+
+#[test]
+fn waiter_wakes_within_a_few_round_trips_of_a_push() {
+    run(async {
+        let (db, owners, _) = &slow_cluster().await;
+        for (consumer, producer) in (0..25).map(|pair| (pair / 5, pair % 5)) {
+            let waiter = start(db, consumer, "BLPOP k 0").await;
+            sleep(Duration::from_millis(2_300)).await;
+            assert_eq!(db.command(producer, "RPUSH k v").await, "1");
+            let pushed = Instant::now();
+            assert_eq!(waiter.await.unwrap(), "k v");
+            let trips = pushed.elapsed().div_duration_f64(ROUND_TRIP);
+            println!("{producer} {consumer} {} {trips}", owners.contains(&consumer));
+            assert!(trips < 7.5, "{trips} from {producer} to {consumer}");
+        }
+    });
+}
+
+#[test]
+fn items_of_a_client_that_leaves_go_back_with_their_ttl() {
+    run(async {
+        let (db, _, host) = &slow_cluster().await;
+        for (write, pop, read, content) in [
+            ("RPUSH k a b c", "BLMPOP 0 1 k LEFT COUNT 2", "LRANGE k 0 -1", "a b c"),
+            ("RPUSH k a b c", "BLMPOP 0 1 k RIGHT COUNT 3", "LRANGE k 0 -1", "a b c"),
+            ("ZADD k 1.5 a", "BZPOPMAX k 0", "ZRANGE k 0 -1 WITHSCORES", "a 1.5"),
+        ] {
+            let undone = db.metric(*host, UNDONE).await;
+            for moment in moments() {
+                db.pipeline(0, &["DEL k", write, "EXPIREAT k 8000000000"].map(String::from)).await;
+                let waiter = start(db, *host, pop).await;
+                sleep(moment).await;
+                waiter.abort();
+                sleep_secs(3).await;
+                if waiter.await.is_err() {
+                    assert_replies(db, &[0], &[(read, content), ("EXPIRETIME k", "8000000000")])
+                        .await;
+                }
+            }
+            assert!(db.metric(*host, UNDONE).await > undone);
+        }
+    });
+}
+
+#[test]
+fn draining_node_finishes_its_pops_and_disconnects_the_rest() {
+    run(async {
+        let ((mut db, owners, host), mut outcomes) = (slow_cluster().await, BTreeSet::new());
+        for (moment, leaves) in moments().flat_map(|moment| [(moment, false), (moment, true)]) {
+            db.command(owners[0], "RPUSH k v").await;
+            let (idle, waiter) =
+                (start(&db, host, "BLPOP none 0").await, start(&db, host, "BLPOP k 0").await);
+            sleep(moment).await;
+            leaves.then(|| waiter.abort());
+            db.drain(host);
+            sleep_secs(1).await;
+            assert!(idle.is_finished() && idle.await.unwrap() == CLOSED);
+            db.crash(host, Crash::Process).await;
+            let reply = waiter.await.unwrap_or(CLOSED.to_owned());
+            outcomes.insert(format!("{reply}; {}", db.command(owners[0], "LPOP k 9").await));
+            db.start(host);
+            sleep_secs(10).await;
+        }
+        assert_eq!(Vec::from_iter(outcomes), ["-CLOSED; v", "k v; "]);
+    });
+}
+
+#[test]
+fn pop_outlives_one_owner_and_a_restart_of_two() {
+    run(async {
+        let (mut db, owners, host) = slow_cluster().await;
+        db.json(0, Method::PUT, "/v1/buckets/redis-0", r#"{"w": "all"}"#).await;
+        for victims in owners.chunks(1).chain(owners.windows(2)) {
+            for moment in moments().take(6) {
+                assert_eq!(db.command(host, "RPUSH k a b").await, "2");
+                let waiter = start(&db, host, "BLPOP k 0").await;
+                sleep(moment).await;
+                for victim in victims {
+                    db.crash(*victim, Crash::Process).await;
+                }
+                sleep_secs(1).await;
+                assert!(waiter.is_finished() || victims.len() > 1);
+                victims.iter().for_each(|victim| db.start(*victim));
+                sleep_secs(10).await;
+                let (reply, rest) = (waiter.await.unwrap(), db.command(host, "LPOP k 9").await);
+                let is_refused =
+                    victims.len() > 1 && reply.starts_with("-TRYAGAIN") && rest == "a b";
+                assert!(
+                    is_refused || (reply == "k a" && rest == "b"),
+                    "{victims:?} {moment:?}: {reply}; {rest}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn idle_waiters_cost_one_read_a_second_and_learn_of_an_outage() {
+    run(async {
+        let (mut db, owners, host) = slow_cluster().await;
+        db.crash(owners[0], Crash::Process).await;
+        let waiters = join_all((0..100).map(|_| start(&db, host, "BLPOP k 0"))).await;
+        sleep_secs(30).await;
+        assert!((30.0..33.0).contains(&db.metric(host, "kvasir_watch_reads_total").await));
+        assert_eq!(db.metric(host, "kvasir_atomic_rounds_total").await, 0.0);
+        db.crash(owners[1], Crash::Process).await;
+        for waiter in waiters {
+            assert!(waiter.await.unwrap().starts_with("-TRYAGAIN"));
+        }
+        assert_replies(&db, &[host], &[("BLPOP k 0.01", "-TRYAGAIN")]).await;
+    });
+}
+
+#[test]
+fn waiter_outlasts_a_flush_but_not_a_restore() {
+    run(async {
+        let db = &cluster(3, &[]).await;
+        let (first, second) = (start(db, 0, "BLPOP k 0").await, start(db, 0, "BLPOP k 0").await);
+        db.json(1, Method::POST, "/v1/buckets/redis-0/clear", "").await;
+        db.command(1, "RPUSH k v").await;
+        assert_eq!(first.await.unwrap(), "k v");
+        let path = format!("/v1/restores/{}", db.document(1).unwrap().epoch + 1);
+        assert_eq!(
+            db.http(1, Method::PUT, &path, r#"{"source":{"backup":"b"}}"#).await.status,
+            204
+        );
+        assert!(second.await.unwrap().starts_with("-LOADING"));
+    });
+}
+
+#[test]
+fn backlog_travels_once_to_a_node_that_is_no_owner() {
+    run(async {
+        for (write, element, pop) in
+            [("RPUSH k", "#", "BLPOP k 0"), ("ZADD k", "1 #", "BZPOPMIN k 0")]
+        {
+            let (db, mut whole) = (&cluster(5, &["repair.enabled=false"]).await, Vec::new());
+            fill(db, write, element, 0..10_000).await;
+            for number in 0..50 {
+                assert!(db.command(number % 5, pop).await.starts_with(&format!("k {number:09}")));
+                fill(db, write, element, 10_000 + number..10_001 + number).await;
+                sleep_secs(2).await;
+                whole.push(total(db, "kvasir_collection_whole_transfers_total").await);
+            }
+            assert_eq!(whole[4], whole[49], "{pop}: {whole:?}");
+        }
+    });
+}
+
+#[derive(Default)]
+struct Traffic {
+    is_over: Cell<bool>,
+    pushed: RefCell<Vec<String>>,
+    popped: RefCell<Vec<String>>,
+}
+
+async fn use_queues(client: RedisClient, (seed, id): (u64, usize), traffic: Rc<Traffic>) {
+    let mut rng = SmallRng::seed_from_u64(seed << 8 | id as u64);
+    for number in (0..).take_while(|_| !traffic.is_over.get()) {
+        let ([first, second], item) =
+            ([(); 2].map(|()| rng.random_range(0..3)), format!("{id}.{number}"));
+        if id < 3 {
+            if !send(&client, id % 2, &format!("LPUSH q{first} {item}")).await.starts_with('-') {
+                traffic.pushed.borrow_mut().push(item);
+            }
+        } else {
+            let reply = send(
+                &client,
+                id % 2,
+                &format!("BRPOP q{first} q{second} 0.{:03}", rng.random_range(1..200)),
+            )
+            .await;
+            assert!(
+                !reply.starts_with('-') || reply.starts_with("-TRYAGAIN"),
+                "seed {seed}: {reply}"
+            );
+            traffic
+                .popped
+                .borrow_mut()
+                .extend(reply.starts_with('q').then(|| reply[3..].to_owned()));
+        }
+        sleep(Duration::from_millis(rng.random_range(0..200))).await;
+    }
+}
+
+async fn random_faults(seed: u64) {
+    let settings = &["redis.large_collection_bytes=0B"][..seed as usize % 2];
+    let mut db = Database::new(seed, (5, 5), settings, Planted::default()).await;
+    let (traffic, mut rng) = (Rc::<Traffic>::default(), SmallRng::seed_from_u64(seed));
+    let clients = (0..11).map(|id| {
+        use_queues(db.redis_client(Duration::from_secs(60)), (seed, id), traffic.clone())
+    });
+    let clients = Vec::from_iter(clients.map(spawn_local));
+    db.network_faults.set(NetworkConditions {
+        delay_ms: 5,
+        duplicate_permille: 10,
+        ..Default::default()
+    });
+    for _ in 0..4 {
+        let victim = rng.random_range(2..5);
+        match rng.random_range(0..3) {
+            0 => db.crash(victim, Crash::Process).await,
+            1 => db.pause(victim, true),
+            _ => db.split(&[victim]),
+        }
+        sleep(Duration::from_millis(rng.random_range(100..8_000))).await;
+        db.heal();
+        if db.is_running(victim) {
+            db.pause(victim, false)
+        } else {
+            db.start(victim)
+        }
+        sleep_secs(8).await;
+    }
+    traffic.is_over.set(true);
+    join_all(clients).await.into_iter().for_each(Result::unwrap);
+    let mut found = traffic.popped.take();
+    assert!(found.len() > 100, "seed {seed}");
+    found.extend(
+        db.for_each_number(0, 3, "LPOP q# 99999")
+            .await
+            .join(" ")
+            .split_whitespace()
+            .map(String::from),
+    );
+    let distinct = BTreeSet::from_iter(&found);
+    assert_eq!(distinct.len(), found.len(), "seed {seed}: delivered twice");
+    assert_eq!(
+        traffic.pushed.take().iter().find(|item| !distinct.contains(item)),
+        None,
+        "seed {seed}: lost"
+    );
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn items_are_delivered_once_through_random_faults() {
+    seeds(0..10).for_each(|seed| run(random_faults(seed)));
+}
