@@ -17,7 +17,7 @@ use kvasir_core::redis::pop::Pop;
 use kvasir_core::redis::{Expiry, KeyCommand, KeyOp, OpResult, Output};
 use kvasir_storage::TableKey;
 use tokio::task::spawn_local;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::atomic::serial;
 use super::request::error::RequestError;
@@ -27,13 +27,16 @@ use super::request::waiters::{DispatchStep, Popped, Tick, WaiterTable};
 use super::request::{InlineVec, KeyOutcome, KeyRequest, KeysRequest, UpdateRequest};
 use super::worker::Worker;
 use super::worker::plan::Plan;
-use super::{route, watch};
+use super::write::commands::build_index;
+use super::{read, route, watch};
 
-/// The longest time between reads, which bounds the delay after a lost notification.
+/// The time between reads, which bounds the delay after a lost notification.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
 const FAILURE_PAUSE: Duration = Duration::from_millis(100);
-/// The least timeout of a pop. Giving up on one that was proposed can lose its items.
-const POP_TIMEOUT: Duration = Duration::from_secs(10);
+/// Outlasts the time between reads, which grows beyond a thousand keys.
+const REGISTRATION: Duration = Duration::from_secs(30);
+/// From this length on, a mirror is fetched before the first pop rather than under its lease.
+const PREFETCH_MIN_ITEMS: u64 = 1_000;
 /// How long items wait for an unavailable key to take them again.
 const PUT_BACK_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a key with a backlog keeps its dispatcher while its clients work, and so its length.
@@ -42,6 +45,7 @@ const LINGER: Duration = Duration::from_secs(1);
 const MIRROR_LINGER: Duration = Duration::from_secs(60);
 /// How soon an owner passes on the pops of a node that is no owner.
 const HANDOFF_DELAY: Duration = Duration::from_secs(1);
+const MAY_BE_LOST: &str = "the items of blocking pops may be lost";
 
 /// See [`Coordinator::blocking_pop`](super::request::Coordinator::blocking_pop).
 pub(super) fn start(worker: &Worker, request: PopRequest) -> Result<PendingPop, RequestError> {
@@ -54,7 +58,17 @@ pub(super) fn start(worker: &Worker, request: PopRequest) -> Result<PendingPop, 
             (worker.clone(), keys[position].clone(), plans[position].key.clone());
         spawn_local(async move {
             let (worker, handoff_at) = (&worker, Instant::now());
-            Dispatcher { worker, name, key, timeout, failing_since: None, handoff_at }.run().await;
+            Dispatcher {
+                worker,
+                name,
+                key,
+                timeout,
+                failing_since: None,
+                handoff_at,
+                has_prefetched: false,
+            }
+            .run()
+            .await;
         });
     }
     Ok(PendingPop { waiters, id })
@@ -66,6 +80,9 @@ impl Worker {
         while !self.serial.waiters.lock().is_idle() && Instant::now() < deadline {
             sleep(Duration::from_millis(10)).await;
         }
+        if let pops @ 1.. = self.serial.waiters.lock().undelivered() {
+            tracing::warn!(pops, cause = "node.grace has passed", "{MAY_BE_LOST}");
+        }
     }
 }
 
@@ -76,6 +93,7 @@ struct Dispatcher<'a> {
     timeout: Duration,
     failing_since: Option<Instant>,
     handoff_at: Instant,
+    has_prefetched: bool,
 }
 
 impl<'a> Dispatcher<'a> {
@@ -92,7 +110,7 @@ impl<'a> Dispatcher<'a> {
             let (step, began) =
                 (self.table().next_step(&self.name, std::mem::take(&mut is_due)), Instant::now());
             let done = match step {
-                DispatchStep::PutBack(id, popped) => Box::pin(self.put_back(id, popped)).await,
+                DispatchStep::PutBack(all) => Box::pin(self.put_back(all)).await,
                 DispatchStep::Pop(batch) => Box::pin(self.pop(batch)).await,
                 DispatchStep::Read => {
                     changes.woken.mark_unchanged();
@@ -103,7 +121,9 @@ impl<'a> Dispatcher<'a> {
                     tokio::select! {
                         biased;
                         _ = changes.woken.changed() => is_due = true,
-                        () = sleep_until(read_at) => (is_due, read_at) = (true, Instant::now() + READ_INTERVAL),
+                        () = self.worker.watches.periodic_turn(read_at) => {
+                            (is_due, read_at) = (true, Instant::now() + READ_INTERVAL);
+                        }
                         () = wake.notified() => {}
                     }
                     continue;
@@ -139,18 +159,36 @@ impl<'a> Dispatcher<'a> {
         }
     }
 
-    async fn read(&self) -> Result<(), RequestError> {
+    async fn read(&mut self) -> Result<(), RequestError> {
         let (worker, (bucket, key)) = (self.worker, self.name.clone());
         let _turn = worker.watches.reads.acquire().await;
         // If this fails, the periodic read finds the next item.
-        watch::register(worker, &self.plan()?, Instant::now() + READ_INTERVAL).await;
+        watch::register(worker, &self.plan()?, Instant::now() + REGISTRATION).await;
         worker.metrics.watch_reads.fetch_add(1, Relaxed);
         // This reads a majority, and reports the type and length of any key.
         let keys = vec![(key, [KeyOp::List(ListOp::Length.into()).into()].into())];
         let request = KeysRequest { bucket, keys, deadline: Instant::now() + self.timeout };
         let outcome = RefCell::new(Err(RequestError::unexpected_reply(false)));
         route::keys::run(worker, request, &|_, results| *outcome.borrow_mut() = results).await;
-        outcome.into_inner()?.iter().for_each(|result| self.table().observe(&self.name, result));
+        let result =
+            outcome.into_inner()?.pop().ok_or_else(|| RequestError::unexpected_reply(false))?;
+        self.table().observe(&self.name, &result);
+        if result.length >= PREFETCH_MIN_ITEMS && !self.has_prefetched {
+            self.has_prefetched = true;
+            Box::pin(self.prefetch_mirror()).await?;
+        }
+        Ok(())
+    }
+
+    async fn prefetch_mirror(&self) -> Result<(), RequestError> {
+        let (plan, replica) = (self.plan()?, &self.worker.replica);
+        if plan.may_be_large() && !plan.owns() && !plan.view.left {
+            let options =
+                plan.read_options(None, Some(false), Instant::now() + self.timeout).quorum();
+            let set = read::read(self.worker, &plan, &options).await?.state.set;
+            let mirror = replica.collections.mirrors.update(replica.store(), &self.key, &set).await;
+            build_index(self.worker, mirror.as_ref(), &[]).await;
+        }
         Ok(())
     }
 
@@ -187,47 +225,54 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
-    async fn put_back(&mut self, id: Tick, popped: Popped) -> Result<(), RequestError> {
-        match self.undo(&popped).await {
-            Ok(Output::Failed(_)) => self.report_loss(1, "the key is full, or has another type"),
-            Ok(_) => _ = self.worker.metrics.pops_undone.fetch_add(1, Relaxed),
+    async fn put_back(&mut self, all: Vec<(Tick, Popped)>) -> Result<(), RequestError> {
+        match self.undo(&all).await {
+            Ok(results) => {
+                let refused = results.iter().filter_map(OpResult::error).count();
+                self.worker.metrics.pops_undone.fetch_add((all.len() - refused) as u64, Relaxed);
+                if refused > 0 {
+                    self.report_loss(refused, "the key is full, or has another type");
+                }
+            }
             // Another attempt could deliver the items twice.
             Err(error) if error.may_be_stored() || self.has_failed_for(PUT_BACK_TIMEOUT) => {
-                self.report_loss(1, &error.to_string());
+                self.report_loss(all.len(), &error.to_string());
             }
             Err(error) => {
-                self.table().abandon(id, popped);
+                all.into_iter().for_each(|(id, popped)| self.table().abandon(id, popped));
                 return Err(error);
             }
         }
-        self.table().finish_put_back(&self.name);
+        self.table().finish_put_back(&self.name, all.len());
         Ok(())
     }
 
-    async fn undo(&mut self, popped: &Popped) -> Result<Output, RequestError> {
-        let is_flushed = self.plan()?.incarnation() != popped.incarnation;
-        let Some(undo) = popped.pop.undo(popped.result.output.clone()).filter(|_| !is_flushed)
-        else {
-            return Ok(Output::Skipped);
+    async fn undo(&mut self, all: &[(Tick, Popped)]) -> Result<InlineVec<OpResult>, RequestError> {
+        let incarnation = self.plan()?.incarnation();
+        let mut all =
+            all.iter().map(|(_, one)| one).filter(|one| one.incarnation == incarnation).peekable();
+        let Some(expires_ms) = all.peek().map(|last| last.result.expires_ms) else {
+            return Ok(InlineVec::new());
         };
+        let undo = all.filter_map(|one| one.pop.undo(one.result.output.clone()));
         // The TTL has ended with the key's last item. It returns unless the key is in use again.
-        if let Some(at_ms) = popped.result.expires_ms {
+        if let Some(at_ms) = expires_ms {
             let watch = KeyCommand::from(KeyOp::Watch).returning_value();
             let (mut read, _) =
                 self.write([watch].into()).await.map_err(RequestError::into_atomic_read_error)?;
             if let OpResult { kind: None, output: Output::Fingerprint(absent), .. } = read.remove(0)
             {
-                let ops = [
-                    KeyOp::RequireUnchanged(absent),
-                    undo.clone(),
-                    KeyOp::SetExpiry(Expiry::At(at_ms)),
-                ];
-                if self.write(ops.into_iter().map(Into::into).collect()).await?.0[1].is_applied() {
-                    return Ok(Output::Done);
+                let ops = [KeyOp::RequireUnchanged(absent)]
+                    .into_iter()
+                    .chain(undo.clone())
+                    .chain([KeyOp::SetExpiry(Expiry::At(at_ms))]);
+                let (results, _) = self.write(ops.map(Into::into).collect()).await?;
+                if results[0].is_applied() {
+                    return Ok(results);
                 }
             }
         }
-        Ok(self.write([undo.into()].into()).await?.0.remove(0).output)
+        Ok(self.write(undo.map(Into::into).collect()).await?.0)
     }
 
     /// Runs commands atomically. Returns a result for each, and the bucket's incarnation.
@@ -236,7 +281,7 @@ impl<'a> Dispatcher<'a> {
         commands: InlineVec<KeyCommand>,
     ) -> Result<(InlineVec<OpResult>, u64), RequestError> {
         let (plan, (bucket, key), count) = (self.plan()?, self.name.clone(), commands.len());
-        let deadline = Instant::now() + self.timeout.max(POP_TIMEOUT);
+        let deadline = Instant::now() + self.timeout;
         let request = KeyRequest::Update(UpdateRequest { bucket, key, commands, deadline });
         let outcome = match plan.view.left {
             true => Box::pin(route::run(self.worker, plan.clone(), &request)).await?,
@@ -268,6 +313,6 @@ impl<'a> Dispatcher<'a> {
     fn report_loss(&self, pops: usize, cause: &str) {
         self.worker.metrics.pops_lost.fetch_add(pops as u64, Relaxed);
         let bucket = String::from_utf8_lossy(&self.name.0);
-        tracing::warn!(%bucket, pops, cause, "the items of blocking pops may be lost");
+        tracing::warn!(%bucket, pops, cause, "{MAY_BE_LOST}");
     }
 }

@@ -8,11 +8,12 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering, fence};
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use kvasir_core::id::NodeId;
 use smallvec::SmallVec;
 use tokio::sync::{Notify, Semaphore, watch};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 /// Limit on registrations plus unsent notifications.
 const ENTRIES_MAX: usize = 1 << 20;
@@ -20,6 +21,8 @@ const ENTRIES_MAX: usize = 1 << 20;
 const SHARDS: usize = 16;
 /// Maximum concurrent reads by watchers, which queue here and bypass normal admission control.
 const READS_MAX: usize = 128;
+/// At most so many periodic reads begin in this time.
+const PERIODIC_READS: (usize, Duration) = (10, Duration::from_millis(10));
 
 type Registrations = HashMap<u64, SmallVec<[(NodeId, Instant); 1]>>;
 
@@ -33,6 +36,8 @@ pub struct Watches {
     waiters: Mutex<BTreeMap<u64, watch::Sender<()>>>,
     closed: AtomicBool,
     pub reads: Semaphore,
+    /// Paces the periodic reads for blocking pops, so that they do not crowd out other `reads`.
+    periodic_reads: Semaphore,
 }
 
 impl Default for Watches {
@@ -46,6 +51,7 @@ impl Default for Watches {
             waiters,
             closed,
             reads: Semaphore::new(READS_MAX),
+            periodic_reads: Semaphore::new(PERIODIC_READS.0),
         }
     }
 }
@@ -139,6 +145,13 @@ impl Watches {
         Waiter { woken, watches: self, key }
     }
 
+    /// Waits until a periodic read is `due`, and may begin.
+    pub async fn periodic_turn(&self, due: Instant) {
+        sleep_until(due - PERIODIC_READS.1).await;
+        let _turn = self.periodic_reads.acquire().await;
+        sleep_until(Instant::now() + PERIODIC_READS.1).await;
+    }
+
     /// Wakes the waiters of keys that an owner reported as changed.
     pub fn wake(&self, keys: &[u64]) {
         let waiters = lock(&self.waiters);
@@ -158,8 +171,6 @@ impl Watches {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::*;
 
     #[test]

@@ -38,7 +38,8 @@ def run_jobs(library, count, ports, on_progress=lambda _runs: None):
         producer, workers = programs(library, count)
         with ExitStack() as processes:
             for command, port in (workers, ports[0]), (workers, ports[1]), (producer, ports[0]):
-                processes.enter_context(process_group(command, output, env={**variables, "REDIS_URL": f"redis://127.0.0.1:{port}"}))
+                environment = {**variables, "REDIS_URL": f"redis://127.0.0.1:{port}"}
+                processes.enter_context(process_group(command, output, env=environment))
             runs, progressed = 0, time.monotonic()
             # Goes on for a few polls of the schedulers after the last job, in case that one runs again.
             while time.monotonic() < progressed + (3 if runs >= expected.total() else PATIENCE / 3):
@@ -67,7 +68,7 @@ def with_faults(library, kvasir):
                 cluster.order(command, reply)
 
         on_kvasir = run_jobs(library, JOBS, cluster.ports, on_progress)
-    print(f"{library}: {JOBS:,} jobs ran {on_kvasir:,} times through a kill and a join, and {on_redis:,} times on Redis", flush=True)
+    print(f"{library}: {JOBS:,} jobs ran {on_kvasir:,} times through a kill and a join, and {on_redis:,} on Redis", flush=True)
 
 
 if __name__ == "__main__":

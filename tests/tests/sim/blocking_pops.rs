@@ -118,8 +118,9 @@ fn waiter_wakes_within_a_few_round_trips_of_a_push() {
             let pushed = Instant::now();
             assert_eq!(waiter.await.unwrap(), "k v");
             let trips = pushed.elapsed().div_duration_f64(ROUND_TRIP);
-            println!("{producer} {consumer} {} {trips}", owners.contains(&consumer));
-            assert!(trips < 7.5, "{trips} from {producer} to {consumer}");
+            // Another node needs one more, for the lease.
+            let limit = if owners.contains(&consumer) { 5.0 } else { 6.0 };
+            assert!(trips <= limit, "{trips} from {producer} to {consumer}");
         }
     });
 }
@@ -199,6 +200,55 @@ fn pop_outlives_one_owner_and_a_restart_of_two() {
                 );
             }
         }
+    });
+}
+
+#[test]
+fn pop_loses_nothing_if_its_node_is_cut_off_or_frozen() {
+    run(async {
+        let (db, owners, other) = &slow_cluster().await;
+        for (host, is_frozen, seconds) in
+            [(*other, false, 1), (owners[0], false, 20), (*other, true, 40)]
+        {
+            for moment in moments().take(6) {
+                assert_eq!(db.command(owners[1], "RPUSH k a b").await, "2");
+                let waiter = start(db, host, "BLPOP k 0").await;
+                sleep(moment).await;
+                if is_frozen {
+                    db.pause(host, true)
+                } else {
+                    db.split(&[host])
+                }
+                sleep_secs(seconds).await;
+                let mut found = db.command(owners[1], "LPOP k 9").await;
+                db.pause(host, false);
+                db.heal();
+                delay_all_links(db, 5, ROUND_TRIP);
+                sleep_secs(15).await;
+                waiter.abort();
+                let reply = waiter.await.unwrap_or_default();
+                reply.strip_prefix("k ").inspect(|item| found = format!("{item} {found}"));
+                assert!(
+                    found == "a b" && !reply.starts_with("-UNKNOWN"),
+                    "{seconds} s from {moment:?}: {reply}; {found}"
+                );
+            }
+        }
+    });
+}
+
+#[test]
+fn items_of_many_clients_go_back_in_one_round_and_in_order() {
+    run(async {
+        let (db, _, host) = &slow_cluster().await;
+        fill(db, "RPUSH k", "#", 0..200).await;
+        let before = db.command(0, "LRANGE k 0 -1").await;
+        let waiters = join_all((0..100).map(|_| start(db, *host, "BLPOP k 0"))).await;
+        sleep(5 * ROUND_TRIP).await;
+        waiters.iter().for_each(JoinHandle::abort);
+        sleep(15 * ROUND_TRIP).await;
+        assert_eq!(db.metric(*host, UNDONE).await, 100.0);
+        assert_eq!(db.command(0, "LRANGE k 0 -1").await, before);
     });
 }
 

@@ -33,7 +33,9 @@ use crate::time_slice::{in_turn, pause, timed};
 /// On a fast network, the longest pause after a preemption doubles between these limits.
 const BACKOFF_MIN: Duration = Duration::from_millis(2);
 const BACKOFF_MAX: Duration = Duration::from_millis(32);
-/// The pause before a [persistent](Job::persists) batch tries again.
+/// How long a [persistent](Job::persists) batch goes on, in rounds of this timeout and pause.
+const PERSIST_MAX: Duration = Duration::from_secs(30);
+const PERSIST_ROUND: Duration = Duration::from_secs(3);
 const PERSIST_PAUSE: Duration = Duration::from_millis(100);
 /// Work on a record of this size is done in time slices.
 const LARGE_RECORD_BYTES: usize = 32 << 10;
@@ -93,6 +95,10 @@ impl RoundWork for &[Job] {
             outcomes.push(match runner.run(job, draft).await {
                 Ok(outcome) => Ok(outcome),
                 Err(AbortReason::Failed(error)) => Err(error),
+                // Once this attempt is chosen, no earlier one can be.
+                Err(AbortReason::DeadlineExceeded) if job.persists && may_be_stored => {
+                    Err(runner.plan.deadline_error(false))
+                }
                 Err(AbortReason::DeadlineExceeded) => {
                     timed_out += 1;
                     Err(runner.plan.deadline_error(may_be_stored))
@@ -126,7 +132,12 @@ pub(crate) async fn decide<W: RoundWork>(
     let memory = worker.serial.round_memory.reservation();
     let (ballots, outcomes) = (Vec::new(), Vec::new());
     let mut batch = PaxosBatch { worker, work, options, memory, ballots, outcomes };
-    let result = batch.run(plan, early).await;
+    let result = match batch.run(plan.clone(), early).await {
+        Err(error) if batch.work.persists() && !batch.ballots.is_empty() => {
+            Box::pin(batch.persist(&plan, error)).await
+        }
+        result => result,
+    };
     let (metrics, may_be_stored) = (&worker.metrics, !batch.ballots.is_empty());
     let counter = match &result {
         Ok(_) => &metrics.atomic_decided,
@@ -189,20 +200,10 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
                         return Err(plan.deadline_error(false));
                     }
                 }
-                Err(PhaseFailure::Stopped(stop)) => {
-                    let epoch = match stop {
-                        Stop::Replan(epoch) => epoch,
-                        Stop::Failed(_) if self.should_persist() => {
-                            Box::pin(sleep(PERSIST_PAUSE)).await;
-                            plan.view.epoch()
-                        }
-                        Stop::Failed(error) => return Err(error),
-                    };
+                Err(PhaseFailure::Stopped(Stop::Failed(error))) => return Err(error),
+                Err(PhaseFailure::Stopped(Stop::Replan(epoch))) => {
                     let new = worker.replan(&plan, epoch, deadline).await?;
-                    // Keep the old generation. A retry checks the key's record for an earlier
-                    // attempt of this batch, and in a later generation reclaim could have erased
-                    // that receipt.
-                    plan = Rc::new(Plan { generation: plan.generation, ..Plan::clone(&new) });
+                    plan = in_generation_of(&plan, &new);
                 }
                 Err(PhaseFailure::Preempted) => {
                     Metrics::increment(&worker.metrics.atomic_preempted);
@@ -224,10 +225,33 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
         }
     }
 
-    fn should_persist(&self) -> bool {
-        !self.ballots.is_empty()
-            && self.work.persists()
-            && Instant::now() + PERSIST_PAUSE < self.options.deadline
+    /// Repeats a round that failed after its proposal, until the receipt shows its outcome.
+    async fn persist(
+        &mut self,
+        first: &Plan,
+        mut error: RequestError,
+    ) -> Result<(W::Output, Acks), RequestError> {
+        let mut spent = Duration::ZERO;
+        while spent < PERSIST_MAX
+            && !matches!(error, RequestError::Moved { .. })
+            && error != receipt_forgotten()
+        {
+            let began = Instant::now();
+            self.options.deadline = began + PERSIST_ROUND;
+            sleep(PERSIST_PAUSE).await;
+            let round = async {
+                let new =
+                    self.worker.replan(first, first.view.epoch(), self.options.deadline).await?;
+                self.run(in_generation_of(first, &new), None).await
+            };
+            match round.await {
+                Err(next) => error = next,
+                done => return done,
+            }
+            // The time for which this node was suspended does not count.
+            spent += began.elapsed().min(PERSIST_ROUND);
+        }
+        Err(error)
     }
 
     async fn attempt(
@@ -264,7 +288,7 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
         let attempt = match draft.receipt(&self.ballots) {
             ReceiptStatus::Included(attempt) if !is_planted(Bug::IgnoreReceipts) => Ok(attempt),
             ReceiptStatus::Forgotten => {
-                return Err(Stop::Failed(RequestError::unexpected_reply(true)).into());
+                return Err(Stop::Failed(receipt_forgotten()).into());
             }
             _ => match timed(pin!(self.run_work(
                 plan,
@@ -330,6 +354,16 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
         update_mirror(self.worker, plan, &set).await;
         Ok(write::acks(&tally.map_err(Stop::Failed)?, durability))
     }
+}
+
+/// A retry checks the key's record for an earlier attempt of its batch. In a later generation,
+/// reclaim could have erased that receipt.
+fn in_generation_of(old: &Plan, new: &Plan) -> Rc<Plan> {
+    Rc::new(Plan { generation: old.generation, ..new.clone() })
+}
+
+fn receipt_forgotten() -> RequestError {
+    RequestError::unexpected_reply(true)
 }
 
 /// Returns this node's copy of a large collection. A mirror first follows the newest promise.

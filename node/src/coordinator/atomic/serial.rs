@@ -84,15 +84,19 @@ fn submit<'a>(
     worker: &Worker,
     plan: &'a Rc<Plan>,
     kind: BatchKind,
-    (job, outcome): (Job, oneshot::Receiver<Outcome>),
+    (job, mut outcome): (Job, oneshot::Receiver<Outcome>),
 ) -> impl Future<Output = Outcome> + use<'a> {
-    let (started, deadline) = (job.started.clone(), job.request.deadline());
+    let (started, deadline, persists) = (job.started.clone(), job.request.deadline(), job.persists);
     let queued = enqueue(worker, plan, kind, Waiter::Job(job));
     async move {
         queued?;
-        match timeout_at(deadline + GRACE, outcome).await {
-            Ok(Ok(outcome)) => outcome,
-            _ => Err(plan.deadline_error(started.load(Ordering::SeqCst))),
+        match (timeout_at(deadline + GRACE, &mut outcome).await, started.load(Ordering::SeqCst)) {
+            (Ok(Ok(outcome)), _) => outcome,
+            // Its batch bounds this wait.
+            (Err(_), true) if persists => {
+                outcome.await.unwrap_or_else(|_| Err(plan.deadline_error(true)))
+            }
+            (_, started) => Err(plan.deadline_error(started)),
         }
     }
 }

@@ -23,7 +23,7 @@ use super::error::RequestError;
 use super::transfer::KeyName;
 
 const WAITERS_PER_KEY_MAX: usize = 16_384;
-const KEYS_MAX: usize = 65_536;
+const KEYS_MAX: usize = 16_384;
 /// A waiter has one entry per key.
 const ENTRIES_MAX: usize = 1 << 20;
 /// The most waiters that one round of Paxos serves.
@@ -61,8 +61,8 @@ pub enum WaitEnd {
 /// What a key's dispatcher does next.
 #[derive(Debug, PartialEq)]
 pub(crate) enum DispatchStep {
-    /// Return the items of this waiter, who has left.
-    PutBack(Tick, Popped),
+    /// Return the items of these waiters, who have left.
+    PutBack(Vec<(Tick, Popped)>),
     Pop(Vec<(Tick, Pop)>),
     /// Register with the owners, and then read the key's length.
     Read,
@@ -209,8 +209,8 @@ impl WaiterTable {
         let queue = self.queue(key);
         queue.is_due |= is_due;
         // The last one popped goes back first, which restores their order.
-        if let Some((id, popped)) = queue.abandoned.pop_last() {
-            return DispatchStep::PutBack(id, popped);
+        if !queue.abandoned.is_empty() {
+            return DispatchStep::PutBack(take(&mut queue.abandoned).into_iter().rev().collect());
         } else if queue.is_idle() {
             return DispatchStep::Idle { has_items: queue.content.is_some() };
         }
@@ -276,10 +276,10 @@ impl WaiterTable {
         queue.wake.notify_one();
     }
 
-    /// Records that abandoned items are back, or lost.
-    pub fn finish_put_back(&mut self, key: &KeyName) {
+    /// Records that the items of `count` waiters are back, or lost.
+    pub fn finish_put_back(&mut self, key: &KeyName, count: usize) {
         let queue = self.queue(key);
-        (queue.undelivered, queue.is_due) = (queue.undelivered - 1, true);
+        (queue.undelivered, queue.is_due) = (queue.undelivered - count, true);
     }
 
     /// Records that a step failed without effect. Of the waiters who depend on the key, that ends
@@ -300,6 +300,10 @@ impl WaiterTable {
     /// Removes an idle queue. If that succeeds, its dispatcher must end.
     pub fn close(&mut self, key: &KeyName) -> bool {
         self.queue(key).is_idle() && self.queues.remove(key).is_some()
+    }
+
+    pub fn undelivered(&self) -> usize {
+        self.queues.values().map(|queue| queue.undelivered).sum()
     }
 
     pub fn is_idle(&self) -> bool {

@@ -37,7 +37,7 @@ pub(crate) struct Job {
     pub started: Arc<AtomicBool>,
     /// Whether the job leaves the queue, rather than wait for another node's lease.
     pub yields: bool,
-    /// Whether a failed proposal is retried until the deadline, to learn its outcome.
+    /// Whether a failed proposal is retried, even past the deadline, to learn its outcome.
     pub persists: bool,
     /// The consistency level, unless it is the bucket's.
     pub level: Option<ConsistencyLevel>,

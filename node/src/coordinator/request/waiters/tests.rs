@@ -75,13 +75,13 @@ impl World {
                     DispatchStep::Pop(batch) => {
                         key.items = before.saturating_sub(batch.len() as u64)
                     }
-                    DispatchStep::PutBack(..) => key.items += 1,
+                    DispatchStep::PutBack(all) => key.items += all.len() as u64,
                     _ => {}
                 }
                 Phase::Ran(step, before)
             }
-            Phase::Ran(DispatchStep::PutBack(..), _) => {
-                table.finish_put_back(name);
+            Phase::Ran(DispatchStep::PutBack(all), _) => {
+                table.finish_put_back(name, all.len());
                 Phase::Awake
             }
             Phase::Ran(step, before) => {
