@@ -463,16 +463,8 @@ impl Worker {
         let wall_ms: Rc<dyn Fn() -> u64> = Rc::new(move || clock.wall_ms());
         let grace = shared.config.node.grace.0;
         let access = shared.access.for_listener(ClientPort::Http, &http.address());
-        let (api_limits, api_stats, api_pressure) =
-            (limits.clone(), stats.clone(), pressure.clone());
-        let api = Rc::new(Api::new(
-            coordinator.clone(),
-            settings,
-            access,
-            api_limits,
-            api_stats,
-            api_pressure,
-        ));
+        let (worker, load) = (coordinator.clone(), pressure.clone());
+        let api = Rc::new(Api::new(worker, settings, access, limits.clone(), stats.clone(), load));
         let gateway_task =
             shared.gateway.take_inbox().map(|jobs| gateway::serve(jobs, api.clone()));
         tasks.extend(gateway_task.map(tokio::task::spawn_local));
