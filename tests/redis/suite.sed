@@ -27,3 +27,6 @@ s/{quicklist 250 quicklist 500}/{quicklist 250}/
 
 # The push that must beat this timeout takes two syncs, which can exceed 0.1 s on a busy machine.
 s/\(bpop_command $rd $pop blist1\) 0\.1$/\1 5.1/
+
+# A client counts as blocked before its key was first read. This adds the pause that the same test has for lists.
+/ZADD + DEL + SET should not awake/,/r multi/s/wait_for_blocked_client$/&; after 100/
