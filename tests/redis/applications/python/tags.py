@@ -16,7 +16,9 @@ async def main(ports):
         await asyncio.gather(*(writer.set(name, "old", expire=600, tags=["shop"]) for name in NAMES[start : start + 8]))
     assert await reader.get(NAMES[0]) == "old"
     await writer.delete_tags("shop")
-    stale = sum(value is not None for value in await reader.get_many(*NAMES))
+    # One command with all names would be refused, which cashews hides too.
+    pages = [await reader.get_many(*NAMES[start : start + 500]) for start in range(0, len(NAMES), 500)]
+    stale = sum(value is not None for page in pages for value in page)
     assert not stale, f"{stale} entries are still served"
 
 
