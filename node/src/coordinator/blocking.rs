@@ -38,7 +38,7 @@ const REGISTRATION: Duration = Duration::from_secs(30);
 /// From this length on, a mirror is fetched before the first pop rather than under its lease.
 const PREFETCH_MIN_ITEMS: u64 = 1_000;
 /// How long items wait for an unavailable key to take them again.
-const PUT_BACK_TIMEOUT: Duration = Duration::from_secs(300);
+const UNDO_TIMEOUT: Duration = Duration::from_secs(300);
 /// How long a key with a backlog keeps its dispatcher while its clients work, and so its length.
 const LINGER: Duration = Duration::from_secs(1);
 /// The same for a key with a mirror, which would have to be fetched whole.
@@ -110,7 +110,7 @@ impl<'a> Dispatcher<'a> {
             let (step, began) =
                 (self.table().next_step(&self.name, std::mem::take(&mut is_due)), Instant::now());
             let done = match step {
-                DispatchStep::PutBack(all) => Box::pin(self.put_back(all)).await,
+                DispatchStep::Undo(all) => Box::pin(self.undo(all)).await,
                 DispatchStep::Pop(batch) => Box::pin(self.pop(batch)).await,
                 DispatchStep::Read => {
                     changes.woken.mark_unchanged();
@@ -225,8 +225,8 @@ impl<'a> Dispatcher<'a> {
         Ok(())
     }
 
-    async fn put_back(&mut self, all: Vec<(Tick, Popped)>) -> Result<(), RequestError> {
-        match self.undo(&all).await {
+    async fn undo(&mut self, all: Vec<(Tick, Popped)>) -> Result<(), RequestError> {
+        match self.reinsert(&all).await {
             Ok(results) => {
                 let refused = results.iter().filter_map(OpResult::error).count();
                 self.worker.metrics.pops_undone.fetch_add((all.len() - refused) as u64, Relaxed);
@@ -235,7 +235,7 @@ impl<'a> Dispatcher<'a> {
                 }
             }
             // Another attempt could deliver the items twice.
-            Err(error) if error.may_be_stored() || self.has_failed_for(PUT_BACK_TIMEOUT) => {
+            Err(error) if error.may_be_stored() || self.has_failed_for(UNDO_TIMEOUT) => {
                 self.report_loss(all.len(), &error.to_string());
             }
             Err(error) => {
@@ -243,11 +243,14 @@ impl<'a> Dispatcher<'a> {
                 return Err(error);
             }
         }
-        self.table().finish_put_back(&self.name, all.len());
+        self.table().finish_undo(&self.name, all.len());
         Ok(())
     }
 
-    async fn undo(&mut self, all: &[(Tick, Popped)]) -> Result<InlineVec<OpResult>, RequestError> {
+    async fn reinsert(
+        &mut self,
+        all: &[(Tick, Popped)],
+    ) -> Result<InlineVec<OpResult>, RequestError> {
         let incarnation = self.plan()?.incarnation();
         let mut all =
             all.iter().map(|(_, one)| one).filter(|one| one.incarnation == incarnation).peekable();

@@ -28,7 +28,7 @@ impl Pop {
         )
     }
 
-    /// Returns the operation that puts back what was popped. A member that has been added again
+    /// Returns the operation that reinserts what was popped. A member that has been added again
     /// keeps its new score.
     pub fn undo(self, popped: Output) -> Option<KeyOp> {
         match popped {

@@ -29,7 +29,7 @@ impl SharedWaiters {
     }
 }
 
-/// A place in the queues of some keys. Dropping it puts back any items that were not taken.
+/// A place in the queues of some keys. Dropping it reinserts any items that were not taken.
 pub struct PendingPop {
     pub(crate) waiters: SharedWaiters,
     pub(crate) id: Tick,

@@ -62,7 +62,7 @@ pub enum WaitEnd {
 #[derive(Debug, PartialEq)]
 pub(crate) enum DispatchStep {
     /// Return the items of these waiters, who have left.
-    PutBack(Vec<(Tick, Popped)>),
+    Undo(Vec<(Tick, Popped)>),
     Pop(Vec<(Tick, Pop)>),
     /// Register with the owners, and then read the key's length.
     Read,
@@ -210,7 +210,7 @@ impl WaiterTable {
         queue.is_due |= is_due;
         // The last one popped goes back first, which restores their order.
         if !queue.abandoned.is_empty() {
-            return DispatchStep::PutBack(take(&mut queue.abandoned).into_iter().rev().collect());
+            return DispatchStep::Undo(take(&mut queue.abandoned).into_iter().rev().collect());
         } else if queue.is_idle() {
             return DispatchStep::Idle { has_items: queue.content.is_some() };
         }
@@ -269,7 +269,7 @@ impl WaiterTable {
         }
     }
 
-    /// Queues items to be put back.
+    /// Queues items to be reinserted.
     pub fn abandon(&mut self, id: Tick, popped: Popped) {
         let queue = self.queue(&popped.key);
         queue.abandoned.insert(id, popped);
@@ -277,7 +277,7 @@ impl WaiterTable {
     }
 
     /// Records that the items of `count` waiters are back, or lost.
-    pub fn finish_put_back(&mut self, key: &KeyName, count: usize) {
+    pub fn finish_undo(&mut self, key: &KeyName, count: usize) {
         let queue = self.queue(key);
         (queue.undelivered, queue.is_due) = (queue.undelivered - count, true);
     }

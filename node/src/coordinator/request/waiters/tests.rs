@@ -75,13 +75,13 @@ impl World {
                     DispatchStep::Pop(batch) => {
                         key.items = before.saturating_sub(batch.len() as u64)
                     }
-                    DispatchStep::PutBack(all) => key.items += all.len() as u64,
+                    DispatchStep::Undo(all) => key.items += all.len() as u64,
                     _ => {}
                 }
                 Phase::Ran(step, before)
             }
-            Phase::Ran(DispatchStep::PutBack(all), _) => {
-                table.finish_put_back(name, all.len());
+            Phase::Ran(DispatchStep::Undo(all), _) => {
+                table.finish_undo(name, all.len());
                 Phase::Awake
             }
             Phase::Ran(step, before) => {
