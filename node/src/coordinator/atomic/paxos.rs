@@ -131,7 +131,8 @@ pub(crate) async fn decide<W: RoundWork>(
     let options = commit_options(&plan, level, deadline)?;
     let memory = worker.serial.round_memory.reservation();
     let (ballots, outcomes) = (Vec::new(), Vec::new());
-    let mut batch = PaxosBatch { worker, work, options, memory, ballots, outcomes };
+    let mut batch =
+        PaxosBatch { worker, work, options, memory, ballots, outcomes, is_receipt_lost: false };
     let result = match batch.run(plan.clone(), early).await {
         Err(error) if batch.work.persists() && !batch.ballots.is_empty() => {
             Box::pin(batch.persist(&plan, error)).await
@@ -173,6 +174,8 @@ struct PaxosBatch<'a, W: RoundWork> {
     ballots: Vec<Ballot>,
     /// The outcomes of each attempt in `ballots`.
     outcomes: Vec<W::Output>,
+    /// Whether no further attempt can learn the outcome of those.
+    is_receipt_lost: bool,
 }
 
 /// The result of an attempt that was neither preempted nor stopped.
@@ -234,7 +237,7 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
         let mut spent = Duration::ZERO;
         while spent < PERSIST_MAX
             && !matches!(error, RequestError::Moved { .. })
-            && error != receipt_forgotten()
+            && !self.is_receipt_lost
         {
             let began = Instant::now();
             self.options.deadline = began + PERSIST_ROUND;
@@ -288,7 +291,8 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
         let attempt = match draft.receipt(&self.ballots) {
             ReceiptStatus::Included(attempt) if !is_planted(Bug::IgnoreReceipts) => Ok(attempt),
             ReceiptStatus::Forgotten => {
-                return Err(Stop::Failed(receipt_forgotten()).into());
+                self.is_receipt_lost = true;
+                return Err(Stop::Failed(RequestError::unexpected_reply(true)).into());
             }
             _ => match timed(pin!(self.run_work(
                 plan,
@@ -360,10 +364,6 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
 /// reclaim could have erased that receipt.
 fn in_generation_of(old: &Plan, new: &Plan) -> Rc<Plan> {
     Rc::new(Plan { generation: old.generation, ..new.clone() })
-}
-
-fn receipt_forgotten() -> RequestError {
-    RequestError::unexpected_reply(true)
 }
 
 /// Returns this node's copy of a large collection. A mirror first follows the newest promise.
