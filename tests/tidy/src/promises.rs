@@ -1,14 +1,14 @@
-//! The testing page must name a test for every promise on the manual's pages about guarantees and
+//! `promises.txt` must name a test for every promise on the manual's pages about guarantees and
 //! atomic operations.
 //!
-//! Every table row, list item and sentence on those pages counts as a promise. A row of the testing
-//! page quotes the first words of one or more promises, and names their tests or explains why they
+//! Every table row, list item and sentence on those pages counts as a promise. A row of that file
+//! quotes the first words of one or more promises, and names their tests or explains why they
 //! promise nothing.
 
 use crate::{Source, assert_no_violations, repo_root, sources};
 
-const TESTING: &str = "docs/internals/testing.md";
-/// Each page with the heading of its table on the testing page.
+const TABLES: &str = "tests/tidy/promises.txt";
+/// Each page with the heading of its table in that file.
 const PAGES: &[(&str, &str)] = &[
     ("docs/concepts/guarantees.md", "### Guarantees"),
     ("docs/concepts/atomic.md", "### Atomic operations"),
@@ -115,14 +115,14 @@ fn violations(page: &str, table: &str, sources: &[Source]) -> Vec<String> {
 #[test]
 fn promises_name_existing_tests() {
     let read = |path| std::fs::read_to_string(repo_root().join(path)).expect("a readable page");
-    let (testing, sources, mut found) = (read(TESTING), sources(), Vec::new());
+    let (tables, sources, mut found) = (read(TABLES), sources(), Vec::new());
     for (page, heading) in PAGES {
-        let (_, section) = testing.split_once(heading).expect("a table for each page");
+        let (_, section) = tables.split_once(heading).expect("a table for each page");
         let table = section.split("\n#").next().unwrap_or_default();
         let violations = violations(&read(page), table, &sources);
         found.extend(violations.iter().map(|violation| format!("{page}: {violation}")));
     }
-    assert_no_violations(&format!("promises and the tables of {TESTING} disagree"), found);
+    assert_no_violations(&format!("promises and the tables of {TABLES} disagree"), found);
 }
 
 #[test]
