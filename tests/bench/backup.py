@@ -4,7 +4,6 @@ Three nodes hold a million values of 200 bytes. Beside each command two clients 
 with a pause between them, and their answers are timed.
 """
 
-import argparse
 import http.client
 import json
 import os
@@ -14,7 +13,7 @@ import tempfile
 import threading
 import time
 
-from redis import BASE_PORT, Server
+from harness import BASE_PORT, argument_parser, kvasir, print_row, run_main, table
 
 VALUE = "x" * 190
 # Of each client, in seconds.
@@ -63,12 +62,11 @@ def row(name, seconds, keys, felt=()):
         [f"{seconds:.1f}", f"{keys / seconds:,.0f}", f"{keys * 200 / seconds / 1e6:.1f}"] if keys else ["", "", ""]
     )
     figures += [f"{one:.1f}" for one in felt] or [""] * 4
-    print(f"| {name} | {' | '.join(figures)} |", flush=True)
+    print_row(name, *figures)
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--kvasir", required=True, help="the program")
+    parser = argument_parser(__doc__)
     parser.add_argument("--keys", type=int, default=1_000_000)
     wish = parser.parse_args()
     folder = tempfile.mkdtemp()
@@ -88,10 +86,9 @@ def main():
             seconds = run(*arguments)
         row(name, seconds, wish.keys, clients.felt())
 
-    nodes = [wish.kvasir, "dev", "--nodes", "3", "--base-port", str(BASE_PORT), "--keep", "FOLDER"]
-    print("| what | s | keys/s | MB/s | get p50, ms | get p99, ms | put p50, ms | put p99, ms |")
-    print("|---|---:|---:|---:|---:|---:|---:|---:|")
-    with Server(nodes, BASE_PORT + 300):
+    header = ["Command", "s", "keys/s", "MB/s", "get p50, ms", "get p99, ms", "put p50, ms", "put p99, ms"]
+    table(f"{wish.keys:,} keys", header)
+    with kvasir(wish.kvasir, 3):
         run("import", words, "--bucket", "data", "--durability", "periodic")
         with Clients(wish.keys) as clients:
             time.sleep(10)
@@ -100,7 +97,7 @@ def main():
         beside("`kvasir backup create`", "backup", "create", place)
         row("the same without clients", run("backup", "create", place, "--restart"), wish.keys)
         row("the same, nothing has changed", run("backup", "create", place), wish.keys)
-    with Server(nodes, BASE_PORT + 300):
+    with kvasir(wish.kvasir, 3):
         # It asked whether it is there by writing a key.
         run("del", "redis-0", "first")
         row("`kvasir backup restore`", run("backup", "restore", place, "--bucket", "data"), wish.keys)
@@ -110,4 +107,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    run_main(main)

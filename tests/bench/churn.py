@@ -9,23 +9,15 @@ Every 10 ms one node is sent a pipeline. Latency counts from when a pipeline was
 cluster accepts. `--ttl 0` gives the same for keys that never expire.
 """
 
-import argparse
 import asyncio
 import itertools
 import os
-import re
-import signal
 import statistics
-import sys
 import time
-import urllib.error
-import urllib.request
 
-from redis import BASE_PORT, http_json, kvasir
+from harness import ADMIN, BASE_PORT, REDIS, argument_parser, encode, http_json, kvasir, metrics, print_row, run_main, table
 
 NODES, CONNECTIONS, TICK, PIPELINE = 3, 48, 0.01, 50
-# Port offsets of `kvasir dev`.
-ADMIN, REDIS = 200, 300
 SHORT_WAITS = ["reclaim.generation=5s", "reclaim.min_age=10s", "reclaim.pause=10s", "storage.flush_age=30s"]
 SHORT_WAITS += ["repair.scrub_interval=5m"]
 COLUMNS = ["Seconds", "SETs/s", "Erased/s", "Freed/s", "Backlog", "SSTables, MB", "Memory, MB", "CPU, cores", "p99, ms"]
@@ -65,28 +57,27 @@ class Load:
         words = b"SET", key.encode(), os.urandom(self.args.value_bytes)
         if self.args.ttl:
             words += b"EX", b"%d" % self.args.ttl
-        return b"*%d\r\n" % len(words) + b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in words)
+        return encode(*words)
 
 
-def metrics():
-    """Those without labels, each as a list of its values on the nodes that are never killed."""
+def all_metrics():
+    """Each as a list of its values on the nodes that are never killed."""
     found = {}
     for node in range(NODES - 1):
-        with urllib.request.urlopen(f"http://127.0.0.1:{BASE_PORT + ADMIN + node}/metrics", timeout=60) as response:
-            for name, value in re.findall(r"^(\w+) (\S+)$", response.read().decode(), re.MULTILINE):
-                found.setdefault(name, []).append(float(value))
+        for name, value in metrics(BASE_PORT + ADMIN + node).items():
+            found.setdefault(name, []).append(value)
     return found
 
 
 async def report(load, seconds):
     """Prints a row for each period. Disk, memory and CPU are means over the nodes and the period."""
-    print(f"| {' | '.join(COLUMNS)} |\n{'|--:' * len(COLUMNS)}|")
-    period, last = load.args.period, metrics()
+    table("Each row covers the period before it", COLUMNS)
+    period, last = load.args.period, all_metrics()
     for end in range(period, round(seconds) + 1, period):
         samples = []
         for sample in range(9, -1, -1):
             await asyncio.sleep(load.began + end - sample * period / 10 - time.monotonic())
-            samples.append(await asyncio.to_thread(metrics))
+            samples.append(await asyncio.to_thread(all_metrics))
 
         def mean(name, samples=samples):
             return statistics.mean(value for sample in samples for value in sample.get(name, [0]))
@@ -110,7 +101,7 @@ async def report(load, seconds):
             f"{rate('process_cpu_seconds_total'):.2f}",
             f"{latencies[len(latencies) * 99 // 100] * 1000:.0f}" if latencies else "-",
         ]
-        print(f"| {' | '.join(cells)} |", flush=True)
+        print_row(*cells)
 
 
 async def outage(server, args):
@@ -118,20 +109,6 @@ async def outage(server, args):
         for minutes, command in (args.minutes, "kill"), (args.down, "start"):
             await asyncio.sleep(minutes * 60)
             server.console(f"{command} {NODES - 1}")
-
-
-def until_ready():
-    """`kvasir dev` answers on its first node before all serve."""
-    deadline = time.monotonic() + 30
-    for node in range(NODES):
-        while True:
-            try:
-                with urllib.request.urlopen(f"http://127.0.0.1:{BASE_PORT + ADMIN + node}/readyz", timeout=10):
-                    break
-            except urllib.error.HTTPError:
-                if time.monotonic() > deadline:
-                    raise
-                time.sleep(0.1)
 
 
 def until_counts_match_listing():
@@ -154,22 +131,20 @@ def check(args):
     print()
     if 0 < args.ttl < args.drain:
         until_counts_match_listing()
-    checked, wrong = (sum(metrics()[f"kvasir_repair_tree_{name}_total"]) for name in ("checked_chunks", "wrong_leaves"))
+    checked, wrong = (sum(all_metrics()[f"kvasir_repair_tree_{name}_total"]) for name in ("checked_chunks", "wrong_leaves"))
     print(f"Merkle trees: {checked:,.0f} chunks checked, {wrong:,.0f} wrong leaves.")
     if wrong:
         raise RuntimeError("a Merkle tree differs from the data")
 
 
 async def run(server, args):
-    until_ready()
     load, seconds = Load(args), (args.minutes + args.down) * 60 + args.drain
     await asyncio.gather(report(load, seconds), outage(server, args), *map(load.connection, range(CONNECTIONS)))
     check(args)
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--kvasir", metavar="FILE", required=True, help="the binary; tests/run defaults to a release build")
+    parser = argument_parser(__doc__)
     parser.add_argument("--rate", type=int, default=5_000, help="new keys per second, 0 for no limit (default: 5000)")
     parser.add_argument("--ttl", type=int, default=60, help="in seconds, 0 for none (default: 60)")
     parser.add_argument("--value-bytes", type=int, default=500, help="(default: 500)")
@@ -181,14 +156,9 @@ def main():
     args = parser.parse_args()
     if min(args.value_bytes, args.minutes, args.period) <= 0 or min(args.rate, args.ttl, args.drain, args.down) < 0:
         parser.error("--rate, --ttl, --drain and --down must not be negative, and the other numbers must be positive")
-    # The cluster is in a session of its own and would survive the signal.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with kvasir(args.kvasir, NODES, 1, "group", SHORT_WAITS + args.set) as server:
-        try:
-            asyncio.run(run(server, args))
-        except (RuntimeError, OSError) as error:
-            raise SystemExit(f"FAILED: {error!r}") from None
+        asyncio.run(run(server, args))
 
 
 if __name__ == "__main__":
-    main()
+    run_main(main)

@@ -4,28 +4,20 @@ Three nodes with one worker each are loaded by MSETs of random values, synced an
 node misses while it is down is left to anti-entropy. Times of requests are medians of five, and every reply is checked.
 """
 
-import argparse
-import contextlib
 import os
-import signal
 import socket
 import statistics
 import subprocess
-import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
-from redis import BASE_PORT, http_json, kvasir
+from harness import ADMIN, BASE_PORT, REDIS, argument_parser, encode, http_json, kvasir, print_row, run_main, table, until
 
 NODES, CONNECTIONS, BATCH = 3, 12, 250
-# Port offsets of `kvasir dev`.
-ADMIN, REDIS = 200, 300
 PATIENCE = 3_600
 MB = 1_000_000
-
-
-def row(what, result):
-    print(f"| {what} | {result} |", flush=True)
+wait = partial(until, patience=PATIENCE)
 
 
 def load(prefix, keys, value_bytes, nodes=NODES):
@@ -33,9 +25,8 @@ def load(prefix, keys, value_bytes, nodes=NODES):
 
     def connection(number):
         slowest, repeated = 0, 0
-        pair = b"$15\r\n%s########:%05d\r\n$%d\r\n%s\r\n"
-        pairs = b"".join(pair % (prefix, key, value_bytes, os.urandom(value_bytes)) for key in range(BATCH))
-        command = b"*%d\r\n$4\r\nMSET\r\n%s" % (1 + 2 * BATCH, pairs)
+        pairs = [(b"%s########:%05d" % (prefix, key), os.urandom(value_bytes)) for key in range(BATCH)]
+        command = encode("MSET", *(word for pair in pairs for word in pair))
         with socket.create_connection(("127.0.0.1", BASE_PORT + REDIS + number % nodes), 60) as client:
             replies = client.makefile("rb")
             for batch in range(number, keys // BATCH, CONNECTIONS):
@@ -69,17 +60,6 @@ def timed(command, expected=None):
     return time.monotonic() - began
 
 
-def until(what, done):
-    """Seconds until a condition holds."""
-    began = time.monotonic()
-    while time.monotonic() < began + PATIENCE:
-        with contextlib.suppress(OSError):
-            if done():
-                return time.monotonic() - began
-        time.sleep(0.1)
-    raise SystemExit(f"FAILED: waited too long until {what}")
-
-
 def nodes():
     return http_json("GET", BASE_PORT + ADMIN, "/v1/status?usage=true")["nodes"]
 
@@ -89,7 +69,7 @@ def usage(field):
 
 
 def small_requests(program, keys):
-    until("all replicas have all keys", lambda: usage("keys") == [keys + 10] * NODES)
+    wait("all replicas have all keys", lambda: usage("keys") == [keys + 10] * NODES)
     requests = {
         "`kvasir ls` of 10 keys": ([program, "ls", "redis-2", "--server", f"127.0.0.1:{BASE_PORT}"], "0 1 2 3 4 5 6 7 8 9 KEY"),
         "`KEYS *` of one key": (redis(1, "KEYS *"), "one"),
@@ -102,19 +82,19 @@ def small_requests(program, keys):
         for what, request in requests.items():
             samples[what].append(timed(*request))
     for what, seconds in samples.items():
-        row(what, f"{statistics.median(seconds) * 1000:.0f} ms")
+        print_row(what, f"{statistics.median(seconds) * 1000:.0f} ms")
 
 
 def restart_and_repair(server, args):
     missed, admin = max(args.keys // 1_000 // BATCH, 1) * BATCH, BASE_PORT + ADMIN + 2
     server.console("kill 2")
-    until("node 2 is down", lambda: any(node["liveness"] == "down" for node in nodes()))
+    wait("node 2 is down", lambda: any(node["liveness"] == "down" for node in nodes()))
     load(b"m", missed, args.value_bytes, nodes=2)
     server.console("start 2")
-    row("restart after a kill", f"{until('it is ready', lambda: http_json('GET', admin, '/readyz?verbose=true')):.1f} s")
+    print_row("restart after a kill", f"{wait('it is ready', lambda: http_json('GET', admin, '/readyz?verbose=true')):.1f} s")
     seconds = timed([args.kvasir, "repair", "start", "--wait", "--admin", f"127.0.0.1:{admin}"])
-    seconds += until("it has all keys", lambda: usage("keys") == [args.keys + missed + 10] * NODES)
-    row("repair of 0.1% of the keys", f"{seconds:.1f} s")
+    seconds += wait("it has all keys", lambda: usage("keys") == [args.keys + missed + 10] * NODES)
+    print_row("repair of 0.1% of the keys", f"{seconds:.1f} s")
 
 
 def join_and_flush(server):
@@ -125,50 +105,47 @@ def join_and_flush(server):
         return http_json("GET", BASE_PORT + ADMIN, "/v1/cluster/document")["document"]["operations"]
 
     server.console("add")
-    until("the join begins", is_moving)
-    row("a fourth node joins", f"{until('the join ends', lambda: not is_moving()):.0f} s")
-    row("peak memory of a node so far", f"{max(server.memory_mib()):.0f} MiB")
+    wait("the join begins", is_moving)
+    print_row("a fourth node joins", f"{wait('the join ends', lambda: not is_moving()):.0f} s")
+    print_row("peak memory of a node so far", f"{server.peak_memory_mib():.0f} MiB")
     server.console("add")
-    until("the fifth node has keys", lambda: sum(keys > 0 for keys in usage("keys")) == NODES + 2)
+    wait("the fifth node has keys", lambda: sum(keys > 0 for keys in usage("keys")) == NODES + 2)
     before = sum(usage("diskBytes"))
-    row("`FLUSHDB` of all keys, while a fifth joins", f"{timed(redis(0, 'FLUSHDB'), 'OK') * 1000:.0f} ms")
+    print_row("`FLUSHDB` of all keys, while a fifth joins", f"{timed(redis(0, 'FLUSHDB'), 'OK') * 1000:.0f} ms")
     timed(redis(0, "DBSIZE"), "0")
 
     def is_freed():
         return sum(node.get("usage", {}).get("diskBytes", before) for node in nodes()) < before / 10
 
-    row("90% of the disk space is free again", f"{until('the space returns', is_freed):.0f} s")
+    print_row("90% of the disk space is free again", f"{wait('the space returns', is_freed):.0f} s")
 
 
 def run(server, args):
     timed(redis(0, "DEL first"), "1")
     # Before the load, so that these keys lie in the SSTables among the others.
     timed(redis(2, "MSET " + " ".join(f"{key} v" for key in range(10))), "OK")
-    print(f"| | {args.keys:,} keys of {args.value_bytes} B |\n|---|--:|")
+    table(f"{args.keys:,} keys of {args.value_bytes} B", ["Step", "Result"])
     began = time.monotonic()
     slowest, repeated = load(b"k", args.keys, args.value_bytes)
-    row("load", f"{args.keys / (time.monotonic() - began):,.0f} keys/s")
-    row(f"slowest MSET of {BATCH} keys; MSETs repeated", f"{slowest:.1f} s; {repeated}")
-    row("disk and peak memory of a node", f"{max(usage('diskBytes')) / MB:,.0f} MB, {max(server.memory_mib()):.0f} MiB")
+    print_row("load", f"{args.keys / (time.monotonic() - began):,.0f} keys/s")
+    print_row(f"slowest MSET of {BATCH} keys; MSETs repeated", f"{slowest:.1f} s; {repeated}")
+    print_row("disk and peak memory of a node", f"{max(usage('diskBytes')) / MB:,.0f} MB, {server.peak_memory_mib():.0f} MiB")
     small_requests(args.kvasir, args.keys)
     restart_and_repair(server, args)
     join_and_flush(server)
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--kvasir", metavar="FILE", required=True, help="the binary; tests/run defaults to a release build")
+    parser = argument_parser(__doc__)
     parser.add_argument("--keys", type=int, default=3_000_000, help="(default: 3000000)")
     parser.add_argument("--value-bytes", type=int, default=500, help="up to 4000 (default: 500)")
     parser.add_argument("--set", action="append", default=[], metavar="SECTION.KEY=VALUE", help="a setting for all nodes")
     args = parser.parse_args()
     if args.keys < 100_000 or args.keys % BATCH or not 0 < args.value_bytes <= 4_000:
         parser.error(f"--keys must be a multiple of {BATCH} from 100000 up, and --value-bytes from 1 to 4000")
-    # The cluster is in a session of its own and would survive the signal.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with kvasir(args.kvasir, NODES, 1, "group", ["handoff.hints_max_bytes=0", *args.set]) as server:
         run(server, args)
 
 
 if __name__ == "__main__":
-    main()
+    run_main(main)

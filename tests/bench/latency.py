@@ -4,23 +4,18 @@ Every message between nodes is delayed: by `slow` in `kvasir dev`, and by a prox
 sends one command at a time, to each node in turn and on a new key each time. Its mean latency is given in round trips.
 
 For the pauses there is no delay. Clients of the surviving nodes send a command every 10 ms without waiting for replies.
+Unlike `tests/run bench failover`, which compares with other systems, this covers atomic and forwarded commands.
 """
 
-import argparse
 import asyncio
-import base64
 import contextlib
 import itertools
-import json
-import signal
 import statistics
-import subprocess
-import tempfile
 import time
 
-from redis import BASE_PORT, http_json, kvasir, table
+from clusters import Etcd, Kvasir, to_base64
+from harness import BASE_PORT, argument_parser, run_main, table
 
-ETCD_CLIENT, ETCD_PEER, ETCD_PROXY = BASE_PORT + 600, BASE_PORT + 610, BASE_PORT + 620
 TIMEOUT, INTERVAL, FAULT_SECONDS, SETTLE_SECONDS = 15, 0.01, 12, 0.5
 LIMITER = "local n = redis.call('INCR', KEYS[1]) if n == 1 then redis.call('PEXPIRE', KEYS[1], 60000) end return n"
 # In this order, since later rows use the keys of earlier ones. `#` is a number.
@@ -39,108 +34,28 @@ REDIS_ROWS = {
 ETCD_ROWS = {"`SET`": "put", "`GET`": "range", "`SET NX` that wins": "txn", "`SET NX` that loses": "txn"}
 
 
-async def exchange(port, request):
-    """Returns the first line of the reply. The connection is new, which takes no delayed message."""
-    reader, writer = await asyncio.open_connection("127.0.0.1", port)
-    with contextlib.closing(writer):
-        writer.write(request)
-        return await reader.readline()
-
-
-class Kvasir:
-    def __init__(self, server, nodes):
-        self.server, self.nodes = server, nodes
-
-    async def send(self, node, row, number):
-        """Returns whether the command succeeded."""
-        words = [word.replace("#", str(number)) for word in REDIS_ROWS[row]]
-        request = f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
-        return (await exchange(self.server.port + node, request.encode()))[:1] not in (b"-", b"")
-
-    def delay(self, seconds):
-        for node in range(self.nodes):
-            self.server.console(f"slow {node} {seconds * 1000:.0f}ms")
-
-    def victim(self):
-        return self.nodes - 1
-
-    def fail(self, node, fault):
-        self.server.console(f"{'pause' if fault == 'frozen' else 'kill'} {node}")
-
-
-class Etcd:
-    """Three members, used through their JSON gateway."""
-
-    nodes = 3
-
-    def __init__(self):
-        self.processes, self.seconds = [], 0
-
-    async def send(self, node, row, number):
-        key = base64.b64encode(f"{ETCD_ROWS[row] == 'txn'}{number}".encode()).decode()
-        put = {"key": key, "value": "dg=="}
-        create = {"compare": [{"key": key, "target": "CREATE", "createRevision": 0}], "success": [{"requestPut": put}]}
-        body = json.dumps({"put": put, "range": {"key": key}, "txn": create}[ETCD_ROWS[row]])
-        request = f"POST /v3/kv/{ETCD_ROWS[row]} HTTP/1.1\r\nHost: etcd\r\nContent-Length: {len(body)}\r\n\r\n{body}"
-        return b" 200 " in await exchange(ETCD_CLIENT + node, request.encode())
-
-    def delay(self, seconds):
-        self.seconds = seconds
-
-    def victim(self):
-        """The leader."""
-        statuses = [http_json("POST", ETCD_CLIENT + node, "/v3/maintenance/status", {"": 0}) for node in range(self.nodes)]
-        return [status["header"]["member_id"] == status["leader"] for status in statuses].index(True)
-
-    def fail(self, node, fault):
-        self.processes[node].send_signal(signal.SIGSTOP if fault == "frozen" else signal.SIGKILL)
-
-    async def relay(self, reader, writer):
-        loop = asyncio.get_running_loop()
-        with contextlib.suppress(OSError):
-            while data := await reader.read(1 << 16):
-                loop.call_later(self.seconds, lambda data=data: writer.is_closing() or writer.write(data))
-        loop.call_later(self.seconds, writer.close)
-
-    async def proxy(self, reader, writer):
-        port = writer.get_extra_info("sockname")[1] - ETCD_PROXY + ETCD_PEER
-        with contextlib.suppress(OSError, asyncio.CancelledError):
-            peer_reader, peer_writer = await asyncio.open_connection("127.0.0.1", port)
-            return await asyncio.gather(self.relay(reader, peer_writer), self.relay(peer_reader, writer))
-        writer.close()
-
-
-@contextlib.asynccontextmanager
-async def start_etcd(program):
-    cluster = Etcd()
-    members = ",".join(f"m{node}=http://127.0.0.1:{ETCD_PROXY + node}" for node in range(cluster.nodes))
-    with contextlib.ExitStack() as stack:
-        folder = stack.enter_context(tempfile.TemporaryDirectory())
-        for node in range(cluster.nodes):
-            stack.callback((await asyncio.start_server(cluster.proxy, "127.0.0.1", ETCD_PROXY + node)).close)
-            client, peer, proxy = (f"http://127.0.0.1:{port + node}" for port in (ETCD_CLIENT, ETCD_PEER, ETCD_PROXY))
-            command = [program, "--name", f"m{node}", "--data-dir", f"{folder}/{node}", "--initial-cluster", members]
-            command += ["--listen-client-urls", client, "--advertise-client-urls", client]
-            command += ["--listen-peer-urls", peer, "--initial-advertise-peer-urls", proxy]
-            cluster.processes.append(stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL)))
-            stack.callback(cluster.processes[-1].kill)
-        yield await warm_up(cluster)
-
-
-@contextlib.asynccontextmanager
-async def start_kvasir(program, nodes):
-    with kvasir(program, nodes, 1, "group") as server:
-        yield await warm_up(Kvasir(server, nodes))
+def command(cluster, row, number):
+    if isinstance(cluster, Kvasir):
+        return [word.replace("#", str(number)) for word in REDIS_ROWS[row]]
+    method = ETCD_ROWS[row]
+    key = to_base64(f"{method == 'txn'}{number}")
+    put = {"key": key, "value": to_base64("v")}
+    create = {"compare": [{"key": key, "target": "CREATE", "createRevision": 0}], "success": [{"requestPut": put}]}
+    return method, {"put": put, "range": {"key": key}, "txn": create}[method]
 
 
 async def attempt(cluster, node, row, number):
     """Returns whether the command succeeded, and its seconds."""
     started = time.monotonic()
     try:
-        succeeded = await asyncio.wait_for(cluster.send(node, row, number), TIMEOUT)
-    except (OSError, TimeoutError):
-        succeeded = False
-    return succeeded, time.monotonic() - started
+        async with asyncio.timeout(TIMEOUT):
+            # A new connection takes no delayed message.
+            connection = await cluster.connect(node)
+            with contextlib.closing(connection[1]):
+                await cluster.request(connection, *command(cluster, row, number))
+    except (OSError, EOFError):
+        return False, time.monotonic() - started
+    return True, time.monotonic() - started
 
 
 async def warm_up(cluster):
@@ -151,11 +66,11 @@ async def warm_up(cluster):
             if time.monotonic() > deadline:
                 raise SystemExit(f"FAILED: node {number % cluster.nodes} of {type(cluster).__name__} is not ready")
             await asyncio.sleep(0.2)
-    return cluster
 
 
-async def round_trips(start, rows, options):
-    async with start as cluster:
+async def round_trips(cluster, rows, options):
+    async with cluster:
+        await warm_up(cluster)
         cluster.delay(options.delay_ms / 1000)
         await asyncio.sleep(2)
         figures = {}
@@ -167,9 +82,10 @@ async def round_trips(start, rows, options):
         return figures
 
 
-async def pause(start, rows, fault):
-    async with start as cluster:
-        victim = await asyncio.to_thread(cluster.victim)
+async def pause(cluster, rows, fault):
+    async with cluster:
+        await warm_up(cluster)
+        victim = cluster.victim()
         targets = itertools.cycle(itertools.product(rows, [node for node in range(cluster.nodes) if node != victim]))
         cluster.fail(victim, fault)
         started, requests = time.monotonic(), []
@@ -178,8 +94,6 @@ async def pause(start, rows, fault):
             row, node = next(targets)
             requests.append(asyncio.create_task(attempt(cluster, node, row, number)))
         results = await asyncio.gather(*requests)
-        if fault == "frozen" and isinstance(cluster, Kvasir):
-            cluster.server.console(f"resume {victim}")
     parts = results[: round(SETTLE_SECONDS / INTERVAL)], results[round(SETTLE_SECONDS / INTERVAL) :]
     return [
         cell for part in parts for cell in (f"{max(s for _, s in part):.2f}", f"{sum(not ok for ok, _ in part)} of {len(part)}")
@@ -187,8 +101,7 @@ async def pause(start, rows, fault):
 
 
 async def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--kvasir", required=True, metavar="FILE", help="the binary to measure")
+    parser = argument_parser(__doc__)
     parser.add_argument("--before", metavar="FILE", help="another binary of Kvasir, to measure as well")
     parser.add_argument("--etcd", default="etcd", metavar="FILE")
     parser.add_argument("--delay-ms", type=int, default=25, choices=range(1, 61), metavar="1..60", help="one way (default: 25)")
@@ -197,20 +110,20 @@ async def main():
     )
     options = parser.parse_args()
     programs = {"": options.kvasir} | ({", before": options.before} if options.before else {})
-    shapes = {f"{nodes} nodes{name}": (program, nodes) for name, program in programs.items() for nodes in (3, 6)}
+    shapes = {f"{nodes} nodes{name}": (BASE_PORT, program, nodes, 1) for name, program in programs.items() for nodes in (3, 6)}
 
-    columns = {title: await round_trips(start_kvasir(*shape), REDIS_ROWS, options) for title, shape in shapes.items()}
-    columns["etcd, 3 nodes"] = await round_trips(start_etcd(options.etcd), ETCD_ROWS, options)
+    columns = {title: await round_trips(Kvasir(*shape), REDIS_ROWS, options) for title, shape in shapes.items()}
+    columns["etcd, 3 nodes"] = await round_trips(Etcd(BASE_PORT, options.etcd, proxied=True), ETCD_ROWS, options)
     rows = [[row, *(column.get(row, "") for column in columns.values())] for row in REDIS_ROWS]
     table(f"Mean latency, in round trips of {2 * options.delay_ms} ms", ["Command", *columns], rows)
 
     rows = []
     for fault in "killed", "frozen":
         for title, shape in shapes.items():
-            rows.append([f"{title}, one {fault}", *await pause(start_kvasir(*shape), [*ETCD_ROWS, "`INCR`"], fault)])
-        rows.append([f"etcd, leader {fault}", *await pause(start_etcd(options.etcd), ETCD_ROWS, fault)])
+            rows.append([f"{title}, one {fault}", *await pause(Kvasir(*shape), [*ETCD_ROWS, "`INCR`"], fault)])
     header = ["Cluster", f"First {SETTLE_SECONDS} s: longest wait, s", "failed", "Later: longest wait, s", "failed"]
     table(f"Requests in the {FAULT_SECONDS} s after a fault", header, rows)
 
 
-asyncio.run(main())
+if __name__ == "__main__":
+    run_main(lambda: asyncio.run(main()))

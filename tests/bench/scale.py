@@ -8,32 +8,40 @@ and ratios are taken within a run. The join adds a fourth node, throttled to out
 requests while partitions move, not the cost of streaming at full speed.
 """
 
-import argparse
 import contextlib
-import fnmatch
 import os
 import random
-import re
-import shutil
-import signal
-import socket
 import statistics
 import subprocess
 import sys
 import time
-import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import NamedTuple
 
-from redis import BASE_PORT, TICK_US, http_json, kvasir, table
+from harness import (
+    ADMIN,
+    BASE_PORT,
+    HTTP,
+    REDIS,
+    TICK_US,
+    argument_parser,
+    call,
+    executable,
+    http_json,
+    kvasir,
+    metrics,
+    pipeline,
+    run_main,
+    some_of,
+    table,
+    until,
+)
 
 CONNECTIONS, VALUE_BYTES = 16, 200
 # Round trips per connection, so that ramp-up is a small part of a measurement even on the slowest cluster.
 MIN_ROUND_TRIPS = 6
 TIMEOUT = 120
-# Port offsets of `kvasir dev`.
-HTTP, ADMIN, REDIS = 0, 200, 300
 
 
 class Shape(NamedTuple):
@@ -89,13 +97,7 @@ class Cluster:
         raise SystemExit(f"FAILED on cluster {self.name}: {why}")
 
     def wait_until(self, what, condition):
-        deadline = time.monotonic() + TIMEOUT
-        while time.monotonic() < deadline:
-            with contextlib.suppress(OSError):
-                if condition():
-                    return
-            time.sleep(0.1)
-        self.fail(f"timed out waiting until {what}")
+        until(f"{what} on cluster {self.name}", condition, TIMEOUT)
 
     def statuses(self):
         return [http_json("GET", self.port(ADMIN, node), "/v1/status") for node in self.live]
@@ -110,25 +112,16 @@ class Cluster:
 
     def streamed_bytes(self):
         """Received by the newest node."""
-        with urllib.request.urlopen(f"http://127.0.0.1:{self.port(ADMIN, self.live[-1])}/metrics", timeout=TIMEOUT) as response:
-            return float(re.search(rb'^kvasir_moves_bytes_total\{direction="taken"\} (\S+)', response.read(), re.MULTILINE)[1])
+        return metrics(self.port(ADMIN, self.live[-1]))['kvasir_moves_bytes_total{direction="taken"}']
 
-    def cpu_us(self):
-        """By process id, without `kvasir dev` itself."""
-        nodes = ((pid, stat) for pid, stat in self.server.processes() if int(pid) != self.server.process.pid)
-        return {pid: TICK_US * (int(stat[11]) + int(stat[12])) for pid, stat in nodes}
-
-    def pipeline(self, node, commands, expected):
-        with socket.create_connection(("127.0.0.1", self.port(REDIS, node)), TIMEOUT) as client, client.makefile("rb") as replies:
-            client.sendall("".join(f"{command}\r\n" for command in commands).encode())
-            for command in commands:
-                if (reply := replies.readline()) != expected:
-                    self.fail(f"{command:.30} returned {reply}")
+    def expect(self, node, commands, expected):
+        if (replies := set(pipeline(self.port(REDIS, node), commands))) != {expected}:
+            self.fail(f"{commands[0][0]} returned {replies}")
 
     def write(self, protocol, numbers):
         node, value = random.choice(self.live), "x" * VALUE_BYTES
         if protocol == "redis":
-            self.pipeline(node, [f"SET {key(number)} {value}" for number in numbers], b"+OK\r\n")
+            self.expect(node, [("SET", key(number), value) for number in numbers], "OK")
             return
         items = [{"op": "put", "bucket": "bench", "key": key(number), "value": value} for number in numbers]
         for result in http_json("POST", self.port(HTTP, node), "/v1/batch", items):
@@ -150,7 +143,7 @@ class Cluster:
     def check_redis_keys(self):
         """redis-benchmark takes a miss for a success."""
         for node in self.live:
-            self.pipeline(node, [f"EXISTS {key(random.randrange(self.keys['redis']))}" for _ in range(100)], b":1\r\n")
+            self.expect(node, [("EXISTS", key(random.randrange(self.keys["redis"]))) for _ in range(100)], 1)
 
     def client(self, load, node, round_trips):
         if load.protocol == "redis":
@@ -174,15 +167,15 @@ class Cluster:
         """Sends about that many requests, an equal share to each live node."""
         round_trips = max(round(requests / len(self.live) / load.depth), min_round_trips * CONNECTIONS)
         requests = round_trips * load.depth * len(self.live)
-        before, began = self.cpu_us(), time.monotonic()
+        before, began = self.server.nodes(), time.monotonic()
         with ThreadPoolExecutor(len(self.live)) as pool:
             list(pool.map(self.run_client, [self.client(load, node, round_trips) for node in self.live]))
         seconds = time.monotonic() - began
         # Replication beyond the quorum goes on after the last response.
-        after = self.cpu_us()
+        after = self.server.nodes()
         for _ in range(20):
             time.sleep(0.04)
-            earlier, after = after, self.cpu_us()
+            earlier, after = after, self.server.nodes()
             if sum(after.values()) - sum(earlier.values()) <= TICK_US:
                 break
         if after.keys() != before.keys() or not self.has_shape():
@@ -190,8 +183,9 @@ class Cluster:
         return Sample((sum(after.values()) - sum(before.values())) / requests, requests / seconds)
 
     def profile(self, load, requests, file):
+        pids = ",".join(map(str, self.server.nodes()))
         # perf starts the shell once it is attached, and records until the shell's input is closed.
-        command = ["perf", "record", "-q", "-g", "-o", file, "-p", ",".join(self.cpu_us()), "--", "sh", "-c", "echo; cat"]
+        command = ["perf", "record", "-q", "-g", "-o", file, "-p", pids, "--", "sh", "-c", "echo; cat"]
         with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as perf:
             if perf.stdout.readline():
                 self.measure(load, requests)
@@ -226,6 +220,8 @@ def start_clusters(args, stack):
                 cluster.live.append(nodes)
     for cluster in clusters.values():
         cluster.wait_until("all nodes see the intended shape", cluster.has_shape)
+        # A joining node is a member shortly before it serves.
+        cluster.server.wait_until(call, cluster.port(REDIS, cluster.live[-1]), "GET", "first")
     return clusters
 
 
@@ -289,23 +285,9 @@ def report(results, args):
             table(title + caption, header, rows)
 
 
-def some_of(names):
-    """The keywords of an option that selects names by comma-separated patterns."""
-
-    def select(text):
-        patterns = text.split(",")
-        for pattern in patterns:
-            if not fnmatch.filter(names, pattern):
-                raise argparse.ArgumentTypeError(f"'{pattern}' matches none of {', '.join(names)}")
-        return [name for name in names if any(fnmatch.fnmatch(name, pattern) for pattern in patterns)]
-
-    return {"type": select, "default": "*", "metavar": "A,B", "help": f"of {', '.join(names)}; * is a wildcard"}
-
-
 def main():
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--kvasir", metavar="FILE", required=True, help="the binary; tests/run defaults to a release build")
-    parser.add_argument("--before", metavar="FILE", help="a second binary, measured alternately")
+    parser = argument_parser(__doc__)
+    parser.add_argument("--before", type=executable, metavar="FILE", help="a second binary, measured alternately")
     parser.add_argument("--shapes", **some_of(SHAPES))
     parser.add_argument("--loads", **some_of(LOADS))
     parser.add_argument("--runs", type=int, default=3, help="measurements per cell (default: 3)")
@@ -314,19 +296,14 @@ def main():
     parser.add_argument("--set", action="append", default=[], metavar="SECTION.KEY=VALUE", help="a setting for all nodes")
     parser.add_argument("--profile", type=Path, metavar="DIR", help="perf record an extra run of each cell, as SHAPE.LOAD.data")
     args = parser.parse_args()
-    for program in filter(None, (args.kvasir, args.before)):
-        if not shutil.which(program):
-            parser.error(f"{program} is not an executable")
     if args.runs < 1 or args.keys < 1 or not 0.2 <= args.seconds <= TIMEOUT / 4:
         parser.error(f"--runs and --keys must be positive, and --seconds from 0.2 to {TIMEOUT // 4}")
     if args.profile:
         os.makedirs(args.profile, exist_ok=True)
-    # The clusters are in sessions of their own and would survive the signal.
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
     with contextlib.ExitStack() as stack:
         clusters = list(start_clusters(args, stack).values())
         report({name: measure_load(name, clusters, args) for name in args.loads}, args)
 
 
 if __name__ == "__main__":
-    main()
+    run_main(main)

@@ -3,7 +3,6 @@
 It measures their CPU time on cached keys and on others, and then their throughput on one node beside Kvrocks.
 """
 
-import argparse
 import glob
 import random
 import socket
@@ -11,7 +10,7 @@ import subprocess
 import time
 from pathlib import Path
 
-from redis import BASE_PORT, Server, http_json, kvasir, kvrocks, table
+from harness import argument_parser, call, encode, kvasir, kvrocks, owner_flags, read_reply, run_main, table
 
 # The last is about 13 MiB.
 SIZES = (100, 10_000, 100_000, 400_000)
@@ -59,24 +58,14 @@ COST_SIZES = (100, 100_000)
 COLD_SIZES, COLD_FIELDS, COLD_CACHE = (1_000, 20_000), 320_000, "32MiB"
 
 
-def encode(words):
-    return (f"*{len(words)}\r\n" + "".join(f"${len(word)}\r\n{word}\r\n" for word in words)).encode()
-
-
 def fill(server, verb, size, key="key"):
     """Creates the key with `size` elements."""
-    commands = []
     for first in range(0, size, FILL_BATCH):
         words = [verb, key]
         for number in range(first, min(size, first + FILL_BATCH)):
             name = f"{number:012}"
             words += {"HSET": [name, "1"], "ZADD": [str(number * 7919 % size), name]}.get(verb, [name])
-        commands.append(words)
-    with socket.create_connection(("127.0.0.1", server.port), 60) as client, client.makefile("rb") as replies:
-        for words in commands:
-            client.sendall(encode(words))
-            if not (reply := replies.readline()).startswith(b":"):
-                raise SystemExit(f"{words[0]} failed: {reply!r}")
+        call(server.port, *words)
 
 
 def run_clients(server, commands, size, clients, requests):
@@ -106,7 +95,7 @@ def rate(server, commands, size, clients, seconds):
 
 
 def threads(cluster):
-    return [path for pid, _ in cluster.processes() for path in glob.glob(f"/proc/{pid}/task/*/schedstat")]
+    return [path for pid in cluster.processes() for path in glob.glob(f"/proc/{pid}/task/*/schedstat")]
 
 
 def processor_ns(paths):
@@ -118,10 +107,8 @@ class Caller:
 
     def __init__(self, cluster, verb, size, key, through_owner):
         fill(cluster, verb, size, key)
-        owners = {owner["node"] for owner in http_json("GET", BASE_PORT + 200, f"/v1/owners?bucket=redis-0&key={key}")["owners"]}
-        ids = [http_json("GET", BASE_PORT + 200 + node, "/v1/status")["answeredBy"] for node in range(NODES)]
         # The first owner grants the lease and saves a message, so all owners take turns.
-        ports = [cluster.port + node for node in range(NODES) if (ids[node] in owners) == through_owner]
+        ports = [cluster.port + node for node, owns in enumerate(owner_flags(cluster, NODES, key)) if owns == through_owner]
         self.files = [socket.create_connection(("127.0.0.1", port), 60).makefile("rwb") for port in ports]
         self.threads = threads(cluster)
         self.key, self.size, self.calls = key, size, 0
@@ -133,12 +120,10 @@ class Caller:
             element = f"{random.randrange(self.size):012}"
             values = {"key": self.key, "@": element, "%": self.calls, "LIMITER": LIMITER, "SIZE": self.size}
             file, self.calls = self.files[self.calls % len(self.files)], self.calls + 1
-            file.write(encode([str(values.get(word, word)) for word in command.split()]))
+            file.write(encode(*(values.get(word, word) for word in command.split())))
             file.flush()
-            if (reply := file.readline())[:1] not in (b":", b"$") or reply.startswith(b"$-"):
-                raise SystemExit(f"{command} failed: {reply!r}")
-            if reply.startswith(b"$"):
-                file.readline()
+            if read_reply(file) is None:
+                raise RuntimeError(f"{command} returned nil")
         return (processor_ns(self.threads) - before) / ROUND / 1000
 
 
@@ -146,10 +131,7 @@ def print_costs(program, rounds):
     rows = []
     for name, (verb, command) in COSTS.items():
         rows.append([name])
-        words = f"dev --nodes {NODES} --n 3 --base-port {BASE_PORT} --keep FOLDER"
-        with Server([program, *words.split()], BASE_PORT + 300) as cluster:
-            for node in range(NODES):
-                cluster.wait_until_ready(cluster.port + node)
+        with kvasir(program, NODES) as cluster:
             for through_owner in True, False:
                 callers = {Caller(cluster, verb, size, f"{size}-{through_owner}", through_owner): [] for size in COST_SIZES}
                 # The sizes take turns, so that a noisy machine affects both. The first round warms the cache.
@@ -169,9 +151,8 @@ def print_cold_costs(program, before, rounds):
         keys, requests, costs = COLD_FIELDS // size, rounds * ROUND, {"HGET": [], "HSET": []}
         for binary in filter(None, [program, before]):
             # An earlier release may not know this setting.
-            cache = f"--set redis.collection_cache_bytes={COLD_CACHE}" if binary == program else ""
-            words = f"dev --nodes 3 --base-port {BASE_PORT} --keep FOLDER {cache}"
-            with Server([binary, *words.split()], BASE_PORT + 300) as cluster:
+            settings = [f"redis.collection_cache_bytes={COLD_CACHE}"] if binary == program else []
+            with kvasir(binary, 3, settings=settings) as cluster:
                 for key in range(keys):
                     fill(cluster, "HSET", size, f"{key:012}")
                 for command in f"HGET {RANDOM} {RANDOM}", f"HSET {RANDOM} {RANDOM} 2":
@@ -184,8 +165,7 @@ def print_cold_costs(program, before, rounds):
 
 
 def main():
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--kvasir", required=True, help="the program")
+    parser = argument_parser(__doc__)
     parser.add_argument("--sizes", type=int, nargs="+", default=SIZES, metavar="N", help="elements in a key")
     parser.add_argument("--workloads", nargs="+", choices=WORKLOADS, default=list(WORKLOADS), metavar="NAME")
     parser.add_argument("--seconds", type=float, default=1, help="the length of a measurement")
@@ -220,4 +200,4 @@ def main():
 
 
 if __name__ == "__main__":
-    main()
+    run_main(main)

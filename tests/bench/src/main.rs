@@ -1,7 +1,8 @@
 //! Benchmarks Kvasir's storage engine against RocksDB and fjall. Each row of the result table is
 //! one workload, run with the same machine, data, settings and durability for every engine. Each
 //! engine gets a new process per repetition (`--runs`), and the order of the engines rotates. The
-//! `cluster` subcommand compares three Kvasir nodes with three etcd nodes.
+//! `cluster` subcommand compares three Kvasir nodes with three etcd nodes, and `load` is the client
+//! of the benchmarks of the Redis port.
 //!
 //! `--quick` is a single run on a small data set, for engine development. Without it, the program
 //! produces the table in docs/benchmarks.md. See `--help` for the other options.
@@ -10,6 +11,7 @@ mod cluster;
 mod data;
 mod engine;
 mod journal;
+mod load;
 mod machine;
 mod measure;
 mod report;
@@ -163,8 +165,10 @@ fn parse_engines(list: &str) -> Result<Vec<String>, String> {
 
 fn main() -> ExitCode {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    if let Some(("cluster", args)) = args.split_first().map(|(arg, rest)| (arg.as_str(), rest)) {
-        return cluster_main(args);
+    match args.first().map(String::as_str) {
+        Some("cluster") => return subcommand(cluster::main, cluster::HELP, &args[1..]),
+        Some("load") => return subcommand(load::main, load::HELP, &args[1..]),
+        _ => {}
     }
     if args.iter().any(|arg| arg == "--help") {
         println!("{HELP}");
@@ -201,15 +205,19 @@ fn main() -> ExitCode {
     }
 }
 
-fn cluster_main(args: &[String]) -> ExitCode {
+fn subcommand(
+    main: impl Fn(&[String]) -> Result<(), (bool, String)>,
+    help: &str,
+    args: &[String],
+) -> ExitCode {
     if args.iter().any(|arg| arg == "--help") {
-        println!("{}", cluster::HELP);
+        println!("{help}");
         return ExitCode::SUCCESS;
     }
-    let Err((usage, error)) = cluster::main(args) else { return ExitCode::SUCCESS };
+    let Err((usage, error)) = main(args) else { return ExitCode::SUCCESS };
     eprintln!("{error}");
     if usage {
-        eprintln!("{}", cluster::HELP);
+        eprintln!("{help}");
     }
     ExitCode::from(if usage { 2 } else { 1 })
 }

@@ -7,7 +7,7 @@ mod client;
 mod grpc;
 mod http1;
 mod interleave;
-mod protocol;
+pub mod protocol;
 mod rows;
 mod servers;
 mod simple_http;
