@@ -264,3 +264,10 @@ log:
   format: auto
   # Log level filter, such as info or info,kvasir::peer=debug.
   filter: info
+
+# The log of slow requests, which SLOWLOG, kvasir top and the console show.
+slow_log:
+  # A request is slow if it takes this long, including its waits for the disk and other nodes.
+  threshold: 10ms
+  # Number of slow requests that a node keeps in memory, at most 4096. With 0, it only counts them.
+  entries: 128

@@ -5,6 +5,7 @@ pub mod backpressure;
 pub mod batcher;
 pub mod cluster;
 pub mod coordinator;
+pub mod diagnosis;
 pub mod edge;
 pub mod faults;
 mod glob;

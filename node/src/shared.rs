@@ -12,6 +12,7 @@ use crate::backpressure::PressureStats;
 use crate::cluster::{ControlHandle, Identity};
 use crate::config::Config;
 use crate::coordinator::{Metrics, SerialState};
+use crate::diagnosis::hot_keys::HotKeys;
 use crate::edge::access::Access;
 use crate::edge::history::History;
 use crate::edge::http::gateway::Gateway;
@@ -49,6 +50,7 @@ pub struct NodeContext {
     pub pubsub: Arc<Hub>,
     pub http_stats: Arc<HttpStats>,
     pub redis_stats: Arc<RedisStats>,
+    pub hot_keys: Arc<HotKeys>,
     /// Statistics of the client requests of the last hour.
     pub history: Mutex<History>,
     /// Passes client requests that arrive on the admin port to a worker.

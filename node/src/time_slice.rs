@@ -16,6 +16,8 @@ use std::time::Duration;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep_until};
 
+use crate::diagnosis::waits::{self, Cause};
+
 /// How long work may run before it yields to other tasks.
 pub const SLICE: Duration = Duration::from_millis(1);
 /// After a step this long, sleep instead of just yielding. Another client's request needs several
@@ -57,7 +59,7 @@ pub async fn pause() {
 /// worker has polled its sockets. Requests take turns; `deadline` only identifies the request.
 pub async fn in_turn<T>(deadline: Instant, step: impl FnOnce() -> T) -> T {
     if exhausted().is_some() {
-        Box::pin(wait_for_turn(deadline)).await;
+        Box::pin(waits::on(Cause::Queue, wait_for_turn(deadline))).await;
     }
     let began = Instant::now();
     let out = step();

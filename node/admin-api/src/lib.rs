@@ -33,6 +33,7 @@ pub mod sharing;
 pub mod status;
 pub mod stopping;
 pub mod text;
+pub mod top;
 pub mod whoami;
 
 pub use activity::Activity;
@@ -64,6 +65,7 @@ pub use status::{
     NodeLoad, NodeStatus, PressureLoad, ReclaimBlocker, ReclaimLoad, Status, TlsStatus,
 };
 pub use stopping::StopObstacle;
+pub use top::Top;
 pub use whoami::{Denial, Whoami};
 
 #[cfg(test)]

@@ -31,6 +31,8 @@ pub const REPAIR: &str = "/v1/repair";
 pub const REPLICA: &str = "/v1/replica/{bucket}/{key}";
 /// Recent requests of the cluster, and each member's disk and background work; `?step=SECONDS`.
 pub const ACTIVITY: &str = "/v1/activity";
+/// Slow nodes and requests, and the hottest and largest keys; `?limit=N`.
+pub const TOP: &str = "/v1/top";
 /// The caller's identity and permissions; `?bucket=NAME`.
 pub const WHOAMI: &str = "/v1/whoami";
 /// The owners of a key and their replicas; `?bucket=NAME&key=KEY`.
@@ -80,7 +82,7 @@ const fn route(
     Route { method, path, access, implemented }
 }
 
-pub const ROUTES: [Route; 26] = [
+pub const ROUTES: [Route; 27] = [
     route("GET", LIVEZ, RouteAccess::Open, true),
     route("GET", READYZ, RouteAccess::Open, true),
     route("GET", STARTUPZ, RouteAccess::Open, true),
@@ -99,6 +101,7 @@ pub const ROUTES: [Route; 26] = [
     route("GET", REPLICA, RouteAccess::Token, true),
     route("GET", ACTIVITY, RouteAccess::Open, true),
     route("GET", WHOAMI, RouteAccess::Open, true),
+    route("GET", TOP, RouteAccess::Data, true),
     route("GET", OWNERS, RouteAccess::Data, true),
     route("GET", DATA_BUCKETS, RouteAccess::Data, true),
     route("GET", DATA_USAGE, RouteAccess::Data, true),

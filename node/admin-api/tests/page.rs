@@ -6,7 +6,7 @@ use kvasir_admin_api::problem::code;
 use kvasir_admin_api::routes::{ROUTES, RouteAccess};
 use kvasir_admin_api::{
     Activity, InitRequest, KeyOwners, OperationPlan, OperationRequest, OperationStatus, Probe,
-    RepairStatus, ReplicaRead, Status, Whoami,
+    RepairStatus, ReplicaRead, Status, Top, Whoami,
 };
 
 const PAGE: &str = include_str!("../../../docs/reference/admin.md");
@@ -106,5 +106,6 @@ fn admin_examples_deserialize_into_api_types() {
     example::<ReplicaRead>("\"keyHash\"");
     example::<Activity>("\"stepMs\"");
     example::<KeyOwners>("\"siblingsTotal\"");
+    example::<Top>("\"hotKeys\"");
     example::<Whoami>("\"mayOperate\"");
 }

@@ -30,6 +30,7 @@ pub mod siblings;
 pub mod simulate;
 mod state_file;
 pub mod token;
+pub mod top;
 pub mod values;
 pub mod watch;
 
@@ -73,6 +74,8 @@ pub enum ClientCommand {
     Backup(Box<backup::BackupCommand>),
     /// Show data safety, nodes and running operations
     Status(cluster::StatusArguments),
+    /// Show slow nodes and requests, and the hottest and largest keys
+    Top(top::TopArguments),
     /// Show partition ownership, or change cluster membership
     Ring(Box<cluster::RingArguments>),
     /// Show a key's owners and the contents of each replica
@@ -221,6 +224,7 @@ async fn dispatch(command: &ClientCommand) -> Result<Exit, Failure> {
         ClientCommand::Export(arguments) => export::export(arguments).await,
         ClientCommand::Backup(command) => backup::run(command).await,
         ClientCommand::Status(arguments) => cluster::status(arguments).await,
+        ClientCommand::Top(arguments) => top::run(arguments).await,
         ClientCommand::Ring(arguments) => cluster::ring(arguments).await,
         ClientCommand::Where(arguments) => cluster::locate(arguments).await,
         ClientCommand::Bucket(command) => buckets::run(command).await,

@@ -58,6 +58,9 @@ impl Config {
             return invalid("http.origins", reason);
         }
         self.validate_bounds()?;
+        if self.slow_log.entries > 4_096 {
+            return invalid("slow_log.entries", "must be at most 4096".to_string());
+        }
         if let Err(error) = tracing_subscriber::EnvFilter::try_new(&self.log.filter) {
             return invalid("log.filter", format!("{error}: try info or info,kvasir::peer=debug"));
         }

@@ -9,6 +9,7 @@ pub mod fault_injection;
 mod load;
 mod redis;
 mod security;
+mod slow_log;
 mod units;
 mod users;
 
@@ -23,6 +24,7 @@ use serde::{Deserialize, Serialize};
 pub use load::{ConfigError, FEATURE_LEVEL_VARIABLE, STOPPED_HOST_VARIABLE, load, parse};
 pub use redis::RedisConfig;
 pub use security::{AccessConfig, TlsConfig, TlsLevel};
+pub use slow_log::SlowLogConfig;
 pub use units::{Duration, Size};
 pub use users::{AccessFile, UserEntry, parse_users, read_users};
 
@@ -79,6 +81,9 @@ pub struct Config {
     /// Logging to standard error.
     #[serde(deserialize_with = "section")]
     pub log: LogConfig,
+    /// The log of slow requests, which `SLOWLOG`, `kvasir top` and the console show.
+    #[serde(deserialize_with = "section")]
+    pub slow_log: SlowLogConfig,
 }
 
 /// Deserializes a section. An empty one is null in YAML and gets its defaults.

@@ -12,6 +12,7 @@ import { KeyView } from "./key.js";
 import { VERDICTS, overview } from "./overview.js";
 import { ring } from "./ring.js";
 import { rejection, signInForm, switchTo } from "./session.js";
+import { diagnosis } from "./top.js";
 
 /**
  * @typedef {object} View
@@ -24,7 +25,7 @@ import { rejection, signInForm, switchTo } from "./session.js";
 
 const POLL_EVERY_MS = 2_000;
 const THEME = "kvasir.theme";
-const TABS = [["", "Overview"], ["ring", "Ring"], ["buckets", "Buckets"]];
+const TABS = [["", "Overview"], ["ring", "Ring"], ["buckets", "Buckets"], ["top", "Top"]];
 
 /** The result of the last poll, and nothing older. @type {{ me?: Whoami, cluster?: Cluster, error?: unknown }} */
 let now = {};
@@ -44,6 +45,7 @@ function route() {
   if (path === "buckets") return buckets();
   if (path === "bucket") return bucket(bytes("bucket"), { prefix: bytes("prefix"), conflicts: bytes("conflicts").length > 0 }, asText(bytes("cursor")) ?? "");
   if (path === "key") return new KeyView(bytes("bucket"), bytes("key"));
+  if (path === "top") return diagnosis();
   if (path === "sign-in") return { title: "Sign in", draw: () => [signInForm("Sign in", "Enter the admin token or a user's token.")] };
   return overview();
 }

@@ -199,3 +199,35 @@ export interface Owners {
 
 /** A field, value, member, score or item of a collection. */
 export type Part = string | number | { base64: string };
+
+export interface KeyName {
+  bucket?: string;
+  bucketBase64?: string;
+  key?: string;
+  keyBase64?: string;
+}
+
+export interface TopNode {
+  id: string;
+  roundTripMs: number | null;
+  slow: boolean;
+  requests: number;
+  failure?: string;
+}
+
+export interface SlowRequest extends KeyName {
+  node: string;
+  agoMs: number;
+  api: string;
+  command: string;
+  client?: string;
+  durationMs: number;
+  spent: { queueMs: number; leaseMs: number; diskMs: number; peerMs: number; otherMs: number; peer?: string };
+}
+
+export interface Top {
+  nodes: TopNode[];
+  hotKeys: (KeyName & { requests: number })[];
+  largeKeys: (KeyName & { storedBytes: number })[];
+  slowRequests: SlowRequest[];
+}

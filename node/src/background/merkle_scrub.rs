@@ -67,7 +67,8 @@ impl TreeScrub {
         let (trees, started, served) =
             (self.replica.merkle(), Instant::now(), (self.requests_served)());
         let node = trees.tree().chunk_node(chunk);
-        match trees.verify_chunk(self.replica.store(), chunk).await {
+        let on_record = |key: &_, record: &_| self.replica.usage().largest.seen(key, record);
+        match trees.verify_chunk(self.replica.store(), chunk, on_record).await {
             Ok(outcome) if !outcome.rebuilt && !outcome.wrong_leaves.is_empty() => {
                 let leaves: Vec<String> = outcome
                     .wrong_leaves

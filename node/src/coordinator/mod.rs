@@ -66,6 +66,7 @@ pub use crate::peer::ScriptRequest;
 
 impl Coordinator for Worker {
     fn get(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>> {
+        self.sampler.count(&request.bucket, &request.key, 1);
         Box::pin(route::get(self, request))
     }
 
@@ -77,6 +78,7 @@ impl Coordinator for Worker {
     }
 
     fn put(&self, request: PutRequest) -> LocalBoxFuture<'_, Result<PutOutcome, RequestError>> {
+        self.sampler.count(&request.bucket, &request.key, 1);
         Box::pin(async move {
             let request = match request.is_retry && request.conditions.is_empty() {
                 true => Box::pin(route::retried_put::cover_earlier_attempt(self, request)).await?,
@@ -98,6 +100,7 @@ impl Coordinator for Worker {
         &self,
         request: DeleteRequest,
     ) -> LocalBoxFuture<'_, Result<DeleteOutcome, RequestError>> {
+        self.sampler.count(&request.bucket, &request.key, 1);
         Box::pin(async move {
             match route::request(self, &KeyRequest::Delete(request)).await? {
                 KeyOutcome::Delete(outcome) => Ok(outcome),
@@ -124,6 +127,7 @@ impl Coordinator for Worker {
     }
 
     fn blocking_pop(&self, request: PopRequest) -> Result<PendingPop, RequestError> {
+        request.keys.iter().for_each(|(bucket, key)| self.sampler.count(bucket, key, 1));
         blocking::start(self, request)
     }
 

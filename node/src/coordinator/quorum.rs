@@ -23,6 +23,7 @@ use super::messages::inbox::{Inbox, Response};
 use super::request::error::RequestError;
 use super::worker::placement::{Nodes, Placement};
 use super::worker::plan::QuorumOptions;
+use crate::diagnosis::waits::{self, Cause};
 use crate::peer::Refusal;
 use crate::replica::SharedView;
 use fallback::Failures;
@@ -178,12 +179,27 @@ impl<'a> Quorum<'a> {
         if let Some(event) = self.next_target()? {
             return Ok(event);
         }
-        match self.alarm.wait(self.views, inbox).await {
-            WakeReason::Document(epoch) => Err(Stop::Replan(epoch)),
-            WakeReason::Responses | WakeReason::Tick => match inbox.try_next() {
-                Some((node, response)) => self.on_response(node, response),
-                None => self.on_tick(),
-            },
+        if let Some((node, response)) = inbox.try_next() {
+            return self.on_response(node, response);
+        }
+        let since = Instant::now();
+        if let WakeReason::Document(epoch) = self.alarm.wait(self.views, inbox).await {
+            return Err(Stop::Replan(epoch));
+        }
+        let response = inbox.try_next();
+        self.record_wait(response.as_ref().map(|(node, _)| *node), since);
+        match response {
+            Some((node, response)) => self.on_response(node, response),
+            None => self.on_tick(),
+        }
+    }
+
+    /// Charges a wait to the node that ended it, or else to one that has yet to respond.
+    pub fn record_wait(&self, ended_by: Option<NodeId>, since: Instant) {
+        let is_asked = |node: &NodeId| !self.candidates[self.requested..].contains(node);
+        if let Some(node) = ended_by.or_else(|| self.tally.outstanding().into_iter().find(is_asked))
+        {
+            waits::record(Cause::replica(node, self.placement.view.me), since);
         }
     }
 

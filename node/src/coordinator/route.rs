@@ -26,6 +26,7 @@ use super::worker::Worker;
 use super::worker::plan::Plan;
 use super::worker::queue::BatchKind;
 use super::write::{delete, put, update};
+use crate::diagnosis::waits::{self, Cause};
 use forward::{Forwarded, forward};
 
 pub(super) async fn get(worker: &Worker, get: GetRequest) -> Result<GetOutcome, RequestError> {
@@ -78,7 +79,7 @@ pub(super) async fn run(
     if !delay.is_zero() && request.is_write() {
         // Cap the throttling delay, so that it does not make the write miss its deadline.
         let remaining = request.deadline().saturating_duration_since(Instant::now());
-        Box::pin(tokio::time::sleep(delay.min(remaining / 4))).await;
+        Box::pin(waits::on(Cause::Queue, tokio::time::sleep(delay.min(remaining / 4)))).await;
         plan = Rc::new(worker.plan(plan.key.bucket(), plan.key.key())?);
     }
     loop {

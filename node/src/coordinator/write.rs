@@ -33,6 +33,7 @@ use super::worker::Worker;
 use super::worker::metrics::Metrics;
 use super::worker::placement::Owner;
 use super::worker::plan::{Plan, QuorumOptions};
+use crate::diagnosis::waits::{self, Cause};
 use crate::planted::{Bug, is_planted};
 use crate::replica::local::flatten_update;
 use crate::replica::{LocalWrite, WriteIntent};
@@ -171,7 +172,7 @@ async fn write_locally(
                     .try_take()
                 {
                     Ok(updated) => return Ok(flatten_update(updated)?),
-                    Err(ticket) => Box::pin(timeout_at(deadline, ticket)),
+                    Err(ticket) => Box::pin(waits::on(Cause::Disk, timeout_at(deadline, ticket))),
                 };
                 return Ok(flatten_update(pending.await.map_err(timed_out)?)?);
             }

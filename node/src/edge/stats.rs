@@ -4,6 +4,8 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use crate::diagnosis::slow_log::SlowLog;
+
 /// Upper bounds of the latency histogram, in microseconds; one more bucket is unbounded.
 pub const LATENCY_BOUNDS_US: [u64; 14] = [
     250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000, 1_000_000,
@@ -111,23 +113,32 @@ pub enum Protocol {
 
 /// Completed requests of a node, by protocol and operation.
 #[derive(Debug, Default)]
-pub struct RequestStats([[OperationStats; Operation::ALL.len()]; 2]);
+pub struct RequestStats {
+    operations: [[OperationStats; Operation::ALL.len()]; 2],
+    pub slow_log: SlowLog,
+}
 
 impl RequestStats {
+    pub fn new(slow_log: SlowLog) -> Self {
+        Self { slow_log, ..Self::default() }
+    }
+
     pub fn get(&self, protocol: Protocol, operation: Operation) -> &OperationStats {
-        &self.0[protocol as usize][operation as usize]
+        &self.operations[protocol as usize][operation as usize]
     }
 
     /// Requests completed since the start.
     pub fn completed(&self) -> u64 {
-        self.0.iter().flatten().map(|stats| sum(&stats.by_class)).sum()
+        self.operations.iter().flatten().map(|stats| sum(&stats.by_class)).sum()
     }
 
     /// Returns the count of gets, puts and deletes, and their total latency in microseconds.
     pub fn key_latency_totals(&self) -> (u64, u64) {
         let key_operations = [Operation::Get, Operation::Put, Operation::Delete];
-        let all =
-            self.0.iter().flat_map(|protocol| key_operations.map(|op| &protocol[op as usize]));
+        let all = self
+            .operations
+            .iter()
+            .flat_map(|protocol| key_operations.map(|op| &protocol[op as usize]));
         all.fold((0, 0), |(count, us), stats| {
             (count + sum(&stats.latency), us + stats.latency_sum_us.load(Relaxed))
         })

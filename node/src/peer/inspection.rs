@@ -9,4 +9,6 @@ pub enum Inspection {
     Activity { step_seconds: u32 },
     /// Return a summary of the local replica of this key, without read repair.
     Replica { bucket: Bytes, key: Bytes },
+    /// Measure round trips, and return slow requests and notable keys. Since feature level 9.
+    Top,
 }

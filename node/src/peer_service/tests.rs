@@ -16,6 +16,7 @@ use super::*;
 use crate::coordinator::SerialState;
 use crate::coordinator::route::wire::ForwardedRequest;
 use crate::coordinator::{Coordinator, DeleteRequest, GetRequest, KeyRequest, PutRequest};
+use crate::diagnosis::hot_keys::KeySampler;
 use crate::peer::memory_net::MemoryNet;
 use crate::peer::{Class, Delta, LocalHello, Operation, PeerStats, Peers, PoolLimits, WriteAck};
 use crate::replica::Acceptor;
@@ -111,6 +112,7 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> PeerServi
         latencies: Rc::new(crate::coordinator::Latencies::new(Arc::default())),
         suspensions: Rc::default(),
         peer_clocks: Rc::default(),
+        sampler: Rc::new(KeySampler::new(Arc::default(), 0)),
         batcher: Rc::default(),
         placements: Rc::default(),
         shared_reads: Rc::default(),

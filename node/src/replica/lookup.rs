@@ -160,10 +160,11 @@ impl Replica {
         key: &TableKey,
         found: Result<Option<Stored<CachedKey>>, ReadError>,
     ) -> Result<LocalRecord, LocalError> {
-        Ok(LocalRecord {
-            stored: found?.filter(|stored| !self.is_cleared(key, &stored.bytes)),
-            permit: None,
-        })
+        let stored = found?.filter(|stored| !self.is_cleared(key, &stored.bytes));
+        if let Some(stored) = &stored {
+            self.usage().largest.seen(key, &stored.bytes);
+        }
+        Ok(LocalRecord { stored, permit: None })
     }
 
     /// Like [`Self::lookup`], but returns `None` instead of waiting.

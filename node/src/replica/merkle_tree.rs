@@ -121,7 +121,12 @@ impl MerkleIndex {
     }
 
     /// Compares one chunk of the tree with the data and corrects it, without blocking writers.
-    pub async fn verify_chunk(&self, store: &Store, chunk: u32) -> Result<ChunkCheck, VerifyError> {
+    pub async fn verify_chunk(
+        &self,
+        store: &Store,
+        chunk: u32,
+        on_record: impl Fn(&TableKey, &[u8]),
+    ) -> Result<ChunkCheck, VerifyError> {
         if self.key.get().is_none() {
             return Err(VerifyError::NoKey);
         }
@@ -133,6 +138,7 @@ impl MerkleIndex {
         loop {
             let batch = scan(store, &snapshot, node, (from.as_ref(), None), SCAN_STEP).await?;
             for (key, record) in &batch.entries {
+                on_record(key, record);
                 computed[tree_snapshot.leaf_of(&self.tree, key.hash())] ^=
                     self.leaf_contribution(key, record);
             }

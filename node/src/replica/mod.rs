@@ -17,6 +17,7 @@ mod error;
 pub mod generation;
 pub mod hint_store;
 pub mod hint_usage;
+mod largest;
 pub mod local;
 mod lookup;
 mod merkle_leaves;

@@ -12,6 +12,8 @@ use kvasir_core::usage::RecordSummary;
 use kvasir_core::version::Record;
 use kvasir_storage::{ReadError, Store, TableKey};
 
+use super::largest::LargestRecords;
+
 /// Records and bytes that a recount reads at a time.
 const CHUNK: (usize, usize) = (1_024, 1 << 20);
 
@@ -19,6 +21,7 @@ const CHUNK: (usize, usize) = (1_024, 1 << 20);
 pub struct UsageTracker {
     /// One per partition, so the length is a power of two.
     cells: RwLock<Vec<Mutex<PartitionCounters>>>,
+    pub largest: LargestRecords,
 }
 
 #[derive(Debug)]
@@ -54,7 +57,10 @@ pub fn key_range(partition: Partition) -> (TableKey, Option<TableKey>) {
 
 impl Default for UsageTracker {
     fn default() -> Self {
-        Self { cells: RwLock::new(cells([Counters::partial()])) }
+        Self {
+            cells: RwLock::new(cells([Counters::partial()])),
+            largest: LargestRecords::default(),
+        }
     }
 }
 
@@ -153,6 +159,7 @@ impl UsageTracker {
     }
 
     pub(super) fn changed(&self, key: &TableKey, old: Option<&[u8]>, new: Option<&[u8]>) {
+        self.largest.changed(key, old, new);
         let describe = |record| {
             (
                 RecordSummary::from_record(record),
@@ -174,6 +181,7 @@ impl UsageTracker {
     }
 
     pub(super) fn dropped(&self, from: &TableKey, to: Option<&TableKey>) {
+        self.largest.dropped(from, to);
         self.with_cells(|cells| {
             let skipped = Partition::from_hash(from.hash(), bits(cells)).index as usize;
             for (partition, cell) in Partition::all(bits(cells)).zip(cells).skip(skipped) {

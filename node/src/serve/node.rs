@@ -31,6 +31,8 @@ use crate::cluster::tenures::Tenures;
 use crate::cluster::{Control, ControlHandle, IdentityError, generations, identity};
 use crate::config::{AccessConfig, Config, ConfigError};
 use crate::coordinator;
+use crate::diagnosis::hot_keys::KeySampler;
+use crate::diagnosis::slow_log::SlowLog;
 use crate::edge::accept::ListenerAdapter;
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port as ClientPort;
@@ -145,7 +147,7 @@ pub fn open(
     let cap = |size: crate::config::Size| ByteCap { max_bytes: size.0 };
     let (fallbacks, hints) =
         (cap(config.handoff.standins_max_bytes), cap(config.handoff.hints_max_bytes));
-    let requests = Arc::new(RequestStats::default());
+    let requests = Arc::new(RequestStats::new(SlowLog::new(config.slow_log.clone())));
     let redis_stats = Arc::new(RedisStats::new(requests.clone()));
     let shared = NodeContext {
         watches,
@@ -168,6 +170,7 @@ pub fn open(
         http_stats: Arc::new(HttpStats::new(requests)),
         redis_stats,
         history: Default::default(),
+        hot_keys: Arc::default(),
         gateway: Gateway::default(),
         peer_stats: Arc::default(),
         pressure: Arc::default(),
@@ -513,14 +516,14 @@ fn peer_service(shared: &Arc<NodeContext>, coordinator: &Rc<coordinator::Worker>
         rate_limiter: shared.pace.clone(),
         started: Instant::now(),
         served: shared.peer_requests_served.clone(),
-        inspector: inspector(shared.clone()),
+        inspector: inspector(shared.clone(), coordinator.peers.clone()),
     }
 }
 
-fn inspector(shared: Arc<NodeContext>) -> Inspector {
+fn inspector(shared: Arc<NodeContext>, peers: Rc<Peers>) -> Inspector {
     Box::new(move |inspection| {
-        let shared = shared.clone();
-        Box::pin(async move { inspect::serve(&shared, inspection).await })
+        let (shared, peers) = (shared.clone(), peers.clone());
+        Box::pin(async move { inspect::serve(&shared, &peers, inspection).await })
     })
 }
 
@@ -573,6 +576,7 @@ fn new_coordinator(
         placements: Rc::default(),
         shared_reads: Rc::default(),
         large_keys: Rc::default(),
+        sampler: Rc::new(KeySampler::new(shared.hot_keys.clone(), world.seed)),
         serial: shared.serial.clone(),
         watches: shared.watches.clone(),
         interpreter,

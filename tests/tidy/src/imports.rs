@@ -139,17 +139,28 @@ const NODE: &[ImportRule] = &[
     ("small_files", &[]),
     ("batcher", &[]),
     ("glob", &[]),
-    ("time_slice", &[]),
+    ("diagnosis", &["config"]),
+    ("time_slice", &["diagnosis"]),
     ("pubsub", &["glob", "time_slice", "peer", "replica"]),
     ("cluster", &["world", "planted", "config", "peer", "replica", "small_files"]),
     ("background", &["batcher", "world", "planted", "config", "peer", "replica", "small_files"]),
     (
         "coordinator",
-        &["batcher", "time_slice", "suspension", "world", "planted", "config", "peer", "replica"],
+        &[
+            "diagnosis",
+            "batcher",
+            "time_slice",
+            "suspension",
+            "world",
+            "planted",
+            "config",
+            "peer",
+            "replica",
+        ],
     ),
     ("edge/access", &["remote", "config"]),
     ("edge/admission", &["backpressure", "coordinator"]),
-    ("edge/stats", &[]),
+    ("edge/stats", &["diagnosis"]),
     ("edge/budget", &[]),
     ("edge/drain", &["replica"]),
     ("edge/buckets", &["suspension", "coordinator"]),
@@ -157,6 +168,7 @@ const NODE: &[ImportRule] = &[
     (
         "edge/http",
         &[
+            "diagnosis",
             "world",
             "remote",
             "config",
@@ -175,6 +187,8 @@ const NODE: &[ImportRule] = &[
     (
         "edge/redis",
         &[
+            "config",
+            "diagnosis",
             "remote",
             "backpressure",
             "suspension",
@@ -199,6 +213,7 @@ const NODE: &[ImportRule] = &[
     (
         "shared",
         &[
+            "diagnosis",
             "tls",
             "config",
             "backpressure",

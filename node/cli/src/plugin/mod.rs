@@ -63,6 +63,8 @@ struct KubeOptions {
 enum PluginCommand {
     /// Show data safety, nodes and running operations
     Status(ExecArgs),
+    /// Show slow nodes and requests, and the hottest and largest keys
+    Top(ExecArgs),
     /// Show partition ownership
     Ring(ExecArgs),
     /// Show a key's owners and the contents of each replica
@@ -133,6 +135,9 @@ impl PluginCommand {
         match self {
             Self::Status(ExecArgs { name, options }) => {
                 exec_in_pod(kubectl, name, ("status", &[]), options)
+            }
+            Self::Top(ExecArgs { name, options }) => {
+                exec_in_pod(kubectl, name, ("top", &[]), options)
             }
             Self::Ring(ExecArgs { name, options }) => {
                 exec_in_pod(kubectl, name, ("ring", &[]), options)

@@ -29,6 +29,7 @@ use crate::coordinator::worker::placement::{Nodes, Owner};
 use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::BatchKind;
 use crate::coordinator::write::commands::give_up_at;
+use crate::diagnosis::waits::{self, Cause};
 use crate::peer::{LeaseHolder, LeaseOperation, Operation, Refusal, Reply};
 
 /// The least time to wait for a node in another data center. Losing that data center can cost a
@@ -282,7 +283,12 @@ impl<'a> LeaseRequester<'a> {
         // The end moves back if the node responds to its probe meanwhile.
         let until = || silent_until().min(self.until + WAIT).min(self.deadline);
         loop {
-            if let Some((_, Response::Done(reply))) = inbox.next(until()).await {
+            let response = inbox.next(until()).await;
+            waits::record(
+                if wait.is_zero() { Cause::Peer(node) } else { Cause::Lease },
+                due - wait,
+            );
+            if let Some((_, Response::Done(reply))) = response {
                 return Some(reply);
             } else if until() <= Instant::now() {
                 worker.mark_silent(node, due);
@@ -305,7 +311,8 @@ impl Worker {
                 Some(self.try_grant_lease(key, requester, stale_holder))
             }
             LeaseOperation::Acquire { requester, stale_holder, .. } => {
-                Some(Box::pin(table.acquire(key.hash(), (requester, stale_holder), expired)).await)
+                let acquire = table.acquire(key.hash(), (requester, stale_holder), expired);
+                Some(Box::pin(waits::on(Cause::Lease, acquire)).await)
             }
             LeaseOperation::Release(holder) => {
                 table.release(key.hash(), holder);

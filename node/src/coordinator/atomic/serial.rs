@@ -1,6 +1,7 @@
 //! Serializes requests that depend on their key's current value. They queue at their coordinator,
 //! and run in batches under the key's lease.
 
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,10 +21,11 @@ use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::{
-    BatchKind, Job, Outcome, QueueAction, QueueId, Turn, Waiter,
+    BatchKind, Finished, Job, Outcome, QueueAction, QueueId, Turn, Waiter,
 };
 use crate::coordinator::write::commands::{build_index, give_up_at};
 use crate::coordinator::write::update;
+use crate::diagnosis::waits::{self, Cause};
 use crate::planted::{Bug, is_planted};
 use crate::replica::LocalRecord;
 
@@ -84,19 +86,22 @@ fn submit<'a>(
     worker: &Worker,
     plan: &'a Rc<Plan>,
     kind: BatchKind,
-    (job, mut outcome): (Job, oneshot::Receiver<Outcome>),
+    (job, mut outcome): (Job, oneshot::Receiver<Finished>),
 ) -> impl Future<Output = Outcome> + use<'a> {
     let (started, deadline, persists) = (job.started.clone(), job.request.deadline(), job.persists);
-    let queued = enqueue(worker, plan, kind, Waiter::Job(job));
+    let (queued, since) = (enqueue(worker, plan, kind, Waiter::Job(job)), Instant::now());
     async move {
         queued?;
         match (timeout_at(deadline + GRACE, &mut outcome).await, started.load(Ordering::SeqCst)) {
-            (Ok(Ok(outcome)), _) => outcome,
+            (Ok(Ok(finished)), _) => finished.claim(since),
             // Its batch bounds this wait.
             (Err(_), true) if persists => {
-                outcome.await.unwrap_or_else(|_| Err(plan.deadline_error(true)))
+                outcome.await.map_err(|_| plan.deadline_error(true))?.claim(since)
             }
-            (_, started) => Err(plan.deadline_error(started)),
+            (_, started) => {
+                waits::record(Cause::Queue, since);
+                Err(plan.deadline_error(started))
+            }
         }
     }
 }
@@ -109,10 +114,10 @@ pub(crate) async fn run_unless_busy(
     request: &KeyRequest,
 ) -> Result<Option<KeyOutcome>, RequestError> {
     let (job, outcome) = Job::new(request.clone());
-    let started = job.started.clone();
+    let (started, since) = (job.started.clone(), Instant::now());
     enqueue(worker, plan, BatchKind::Atomic, Waiter::Job(Job { yields: true, ..job }))?;
     match (timeout_at(request.deadline() + GRACE, outcome).await, started.load(Ordering::SeqCst)) {
-        (Ok(Ok(outcome)), _) => outcome.map(Some),
+        (Ok(Ok(finished)), _) => finished.claim(since).map(Some),
         (Ok(Err(_dropped)), false) => Ok(None),
         (_, started) => Err(plan.deadline_error(started)),
     }
@@ -126,7 +131,7 @@ pub(crate) async fn turn(
 ) -> Result<Turn, RequestError> {
     let (grant, turn) = oneshot::channel();
     enqueue(worker, plan, BatchKind::Atomic, Waiter::Turn(grant))?;
-    timeout_at(deadline, turn)
+    waits::on(Cause::Queue, timeout_at(deadline, turn))
         .await
         .ok()
         .and_then(Result::ok)
@@ -143,7 +148,8 @@ fn enqueue(
     if worker.serial.queues.push(id.clone(), waiter)? {
         // Use a separate task, so that the queue keeps running if this client disconnects.
         let drainer = QueueDrainer { worker: worker.clone(), id, ended: false };
-        tokio::task::spawn_local(drainer.run(plan.clone()));
+        let plan = plan.clone();
+        tokio::task::spawn_local(async move { waits::tracked(pin!(drainer.run(plan))).await });
     }
     Ok(())
 }
@@ -177,16 +183,16 @@ impl QueueDrainer {
                     continue;
                 }
             };
-            let is_first = first_plan.is_some();
+            let (is_first, began, _) = (first_plan.is_some(), Instant::now(), waits::take());
             let plan = match first_plan.map_or_else(|| self.plan(), Ok) {
                 Ok(plan) => plan,
                 Err(error) => {
-                    queues.take(id).into_iter().for_each(|job| job.finish(Err(error.clone())));
+                    finish(queues.take(id), Err(error), began);
                     continue;
                 }
             };
-            let (loaded, was_cold) = load(worker, &plan, batch.1).await;
-            let (_loaded, is_first, began) = (loaded, is_first && !was_cold, Instant::now());
+            let (_loaded, was_cold) = load(worker, &plan, batch.1).await;
+            let is_first = is_first && !was_cold;
             // Later batches mean a busy key, where more requests would arrive and void the read.
             let queued = if is_first { queues.waiting(id) } else { 0 };
             let is_atomic = id.1 == BatchKind::Atomic;
@@ -223,12 +229,7 @@ impl QueueDrainer {
             if let Ok(Some(lease)) = lease {
                 lease.release(worker, &plan);
             }
-            match outcomes {
-                Ok(outcomes) => {
-                    jobs.into_iter().zip(outcomes).for_each(|(job, outcome)| job.finish(outcome))
-                }
-                Err(error) => jobs.into_iter().for_each(|job| job.finish(Err(error.clone()))),
-            }
+            finish(jobs, outcomes, began);
         }
         self.ended = true;
     }
@@ -240,6 +241,15 @@ impl QueueDrainer {
             true => Ok(Rc::new(plan)),
             false => Err(RequestError::Moved { epoch: plan.view.epoch() }),
         }
+    }
+}
+
+fn finish(jobs: Vec<Job>, outcomes: Result<Vec<Outcome>, RequestError>, began: Instant) {
+    match outcomes {
+        Ok(outcomes) => {
+            jobs.into_iter().zip(outcomes).for_each(|(job, outcome)| job.finish(outcome, began))
+        }
+        Err(error) => jobs.into_iter().for_each(|job| job.finish(Err(error.clone()), began)),
     }
 }
 
@@ -278,7 +288,8 @@ async fn load(worker: &Worker, plan: &Plan, deadline: Instant) -> (Option<LocalR
     // Errors are left to the batch's own read.
     let found = match cached {
         None => {
-            Box::pin(timeout_at(give_up_at(deadline), worker.replica.lookup(&plan.key))).await.ok()
+            let lookup = timeout_at(give_up_at(deadline), worker.replica.lookup(&plan.key));
+            Box::pin(waits::on(Cause::Disk, lookup)).await.ok()
         }
         found => found,
     };

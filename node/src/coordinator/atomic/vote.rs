@@ -17,6 +17,7 @@ use crate::coordinator::request::Durability;
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::placement::Nodes;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
+use crate::diagnosis::waits::{self, Cause};
 use crate::peer::{Operation, Refusal, Reply};
 use crate::replica::{LocalError, ReplicaSet};
 
@@ -182,8 +183,11 @@ impl Votes {
         let due = |node| latencies.silent.since(node).unwrap_or(now) + latencies.hedge_delay(node);
         let until = outstanding.iter().copied().map(due).max().unwrap_or(now);
         self.inbox.responder().alert();
-        for _ in &outstanding {
-            match self.inbox.next(until).await {
+        for next in &outstanding {
+            let response = self.inbox.next(until).await;
+            let awaited = response.as_ref().map_or(*next, |(node, _)| *node);
+            waits::record(Cause::replica(awaited, worker.views.peek(|view| view.me)), now);
+            match response {
                 Some((node, Response::Done(Ok(set)))) if outstanding.contains(&node) => {
                     self.sets.push(set)
                 }

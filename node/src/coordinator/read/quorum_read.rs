@@ -164,6 +164,7 @@ impl<'a> ReadBatch<'a> {
                 WakeReason::Responses => self.receive(done),
                 WakeReason::Tick => self.advance_all(done, |key, shared| {
                     key.reads_disk = false;
+                    key.quorum.record_wait(None, shared.started);
                     let event = key.quorum.on_tick()?;
                     key.handle(event, shared)
                 }),
@@ -177,6 +178,11 @@ impl<'a> ReadBatch<'a> {
 
     fn receive(&mut self, done: &mut impl OnDone) {
         let responses = self.shared.inbox.take();
+        if let Some((key, node)) =
+            responses.iter().find_map(|(index, node, _)| Some((self.keys[*index].as_ref()?, *node)))
+        {
+            key.quorum.record_wait(Some(node), self.shared.started);
+        }
         // Prefetch all records in one short loop, so that their cache misses overlap.
         let keys = responses.iter().filter_map(|(index, ..)| self.keys[*index].as_ref());
         black_box(keys.fold(0, |sum, key| sum ^ key.prefetch()));

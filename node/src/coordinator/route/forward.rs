@@ -25,6 +25,7 @@ use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::BatchKind;
 use crate::coordinator::worker::{RETRY_PAUSE, Worker};
 use crate::coordinator::write::commands::give_up_at;
+use crate::diagnosis::waits::{self, Cause};
 use crate::peer::{Operation, Refusal, Reply, encode};
 
 /// An atomic request that spans data centers ends this much earlier at its coordinator, so that the
@@ -215,7 +216,9 @@ async fn exchange(
             .then(|| worker.peer_clocks.translate(node, end, worker.replica.now_ms()));
         let message = Forward { request: encoded.clone(), as_fallback, deadline_ms };
         worker.send(plan, node, message, inbox.responder());
-        decode(inbox.next(deadline).await)
+        let response = inbox.next(deadline).await;
+        waits::record(Cause::Peer(node), now);
+        decode(response)
     };
     match send().await {
         Err(Refusal::Deadline) if Instant::now() < deadline => send().await,

@@ -23,6 +23,7 @@ use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::coordinator::write::commands::{ReadOnlyExecutor, are_light};
 use crate::coordinator::{read, route};
+use crate::diagnosis::waits;
 use crate::peer::BATCH_KEYS_MAX;
 use crate::replica::KeyState;
 
@@ -36,6 +37,7 @@ pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: Re
         let mut list_reads = ReadOnlyKeys { needs_majority: true, ..ReadOnlyKeys::default() };
         let key_count = keys.len();
         for (index, (key, commands)) in keys.iter_mut().enumerate() {
+            worker.sampler.count(&request.bucket, key, commands.len());
             let plan = worker.plan(&request.bucket, key).map(Rc::new);
             if plan.as_ref().is_ok_and(|plan| plan.is_at_base_level()) {
                 base_level::scan_everything(commands);
@@ -59,10 +61,15 @@ pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: Re
                 (std::mem::take(&mut keys[index]), request.bucket.clone());
             let update = KeyRequest::Update(UpdateRequest { bucket, key, commands, deadline });
             async move {
-                match route::run(worker, plan, &update).await {
-                    Ok(KeyOutcome::Update(results)) => on_result(index, Ok(results)),
-                    other => on_result(index, other.and(Err(RequestError::unexpected_reply(true)))),
-                }
+                let write = async {
+                    match route::run(worker, plan, &update).await {
+                        Ok(KeyOutcome::Update(results)) => on_result(index, Ok(results)),
+                        other => {
+                            on_result(index, other.and(Err(RequestError::unexpected_reply(true))))
+                        }
+                    }
+                };
+                waits::tracked(pin!(write)).await
             }
         }));
         // Boxed, so that batches without lists do not carry this future.
@@ -208,7 +215,7 @@ pub(crate) fn read_cached(
         let state = quorum_read::cached(worker, plan)?;
         (are_light(worker, std::slice::from_ref(command), &state)
             && on_result(state.key(now_ms).apply(command)))
-        .then_some(())
+        .then(|| worker.sampler.count(bucket, plan.key.key(), 1))
     });
     worker.metrics.inline_reads.fetch_add(results.count() as u64, Relaxed);
 }

@@ -22,6 +22,7 @@ use crate::coordinator::worker::latency::SLOW;
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::coordinator::write::commands::{ReadOnlyExecutor, exceeds_frame_size};
+use crate::diagnosis::waits::{self, Cause};
 use crate::peer::{Operation, Refusal, Reply, encode};
 
 /// Returns the options for read-only commands. With `needs_majority`, they are linearizable with
@@ -78,7 +79,9 @@ pub(super) async fn at_owner(
         } else if asked.is_empty() {
             return Ok(None);
         }
-        let Some((node, Response::Done(reply))) = inbox.next(now + SLOW + SLOW / 4).await else {
+        let response = inbox.next(now + SLOW + SLOW / 4).await;
+        waits::record(Cause::Peer(response.as_ref().map_or(asked[0], |(node, _)| *node)), now);
+        let Some((node, Response::Done(reply))) = response else {
             continue;
         };
         asked.retain(|other| *other != node);

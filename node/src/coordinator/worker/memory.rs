@@ -4,6 +4,8 @@
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::time::{Instant, timeout_at};
 
+use crate::diagnosis::waits::{self, Cause};
+
 /// An operation may use this much without a reservation.
 pub(crate) const UNRESERVED_BYTES: usize = 64 << 10;
 
@@ -59,7 +61,8 @@ impl Reservation<'_> {
         }
         self.permit = None;
         let acquire = self.pool.available.acquire_many(self.pool.permits(bytes));
-        self.permit = Box::pin(timeout_at(deadline, acquire)).await.ok().and_then(Result::ok);
+        let acquire = waits::on(Cause::Queue, timeout_at(deadline, acquire));
+        self.permit = Box::pin(acquire).await.ok().and_then(Result::ok);
         self.permit.is_some()
     }
 }

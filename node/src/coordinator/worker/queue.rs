@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{KeyOutcome, KeyRequest};
+use crate::diagnosis::waits::{self, Waits};
 
 const WAITING_MAX: usize = 8_192;
 const BATCH_MAX: usize = 512;
@@ -31,6 +32,21 @@ pub(crate) enum BatchKind {
 
 pub(crate) type QueueId = (TableKey, BatchKind);
 
+/// A job's outcome, and how its batch spent its time.
+pub(crate) struct Finished {
+    outcome: Outcome,
+    waits: Waits,
+    began: Instant,
+}
+
+impl Finished {
+    /// Returns the outcome, and charges the waits to the request, which was `queued` then.
+    pub fn claim(self, queued: Instant) -> Outcome {
+        waits::inherit(&self.waits, self.began, queued);
+        self.outcome
+    }
+}
+
 pub(crate) struct Job {
     pub request: KeyRequest,
     /// Set before the request runs, so that a timeout can report whether it may have been stored.
@@ -41,11 +57,11 @@ pub(crate) struct Job {
     pub persists: bool,
     /// The consistency level, unless it is the bucket's.
     pub level: Option<ConsistencyLevel>,
-    pub reply: oneshot::Sender<Outcome>,
+    pub reply: oneshot::Sender<Finished>,
 }
 
 impl Job {
-    pub fn new(request: KeyRequest) -> (Self, oneshot::Receiver<Outcome>) {
+    pub fn new(request: KeyRequest) -> (Self, oneshot::Receiver<Finished>) {
         let (reply, outcome) = oneshot::channel();
         let (level, started) = (request.level(), Arc::default());
         (Self { request, started, yields: false, persists: false, level, reply }, outcome)
@@ -62,9 +78,10 @@ impl Job {
         Instant::now() < self.request.deadline()
     }
 
-    pub fn finish(self, outcome: Outcome) {
+    /// `began` is the start of its batch.
+    pub fn finish(self, outcome: Outcome, began: Instant) {
         // Its client may have gone.
-        drop(self.reply.send(outcome));
+        drop(self.reply.send(Finished { outcome, waits: waits::current(), began }));
     }
 }
 

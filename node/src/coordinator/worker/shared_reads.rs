@@ -15,6 +15,7 @@ use tokio::time::timeout_at;
 
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{GetOutcome, GetRequest};
+use crate::diagnosis::waits::{self, Cause};
 
 /// Reads of one key that a worker runs at a time.
 const RUNNING_MAX: usize = 4;
@@ -62,7 +63,10 @@ impl SharedReads {
         // At the deadline, read without a permit, so that the error is the read's usual one.
         let _permit = match running.try_acquire() {
             Ok(permit) => Some(permit),
-            Err(_) => timeout_at(get.deadline, running.acquire()).await.ok().and_then(Result::ok),
+            Err(_) => {
+                let acquire = timeout_at(get.deadline, running.acquire());
+                Box::pin(waits::on(Cause::Queue, acquire)).await.ok().and_then(Result::ok)
+            }
         };
         let fresh = latest.borrow().clone().filter(|(number, _)| *number > begun_before);
         if let Some((_, outcome)) = fresh {

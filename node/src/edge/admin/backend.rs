@@ -6,6 +6,7 @@
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use kvasir_admin_api::top::MemberReport;
 use kvasir_admin_api::{
     Activity, ApiResult, DocumentPut, DocumentResponse, InitRequest, KeyOwners, OperationPlan,
     OperationRequest, OperationStatus, Probe, RecoverRequest, RecoveryPlan, RepairRequest,
@@ -65,6 +66,9 @@ pub trait AdminBackend {
     -> LocalBoxFuture<'_, ApiResult<ReplicaRead>>;
     /// Returns the recent requests and the state of all members that respond in time.
     fn activity(&self, step_seconds: u32) -> LocalBoxFuture<'_, Activity>;
+    /// Asks all members for their slow requests and notable keys, of all buckets.
+    fn top(&self) -> LocalBoxFuture<'_, ApiResult<Vec<MemberReport>>>;
+
     /// Returns the owners of a key. With `with_replicas`, also fetches each owner's record.
     fn owners(
         &self,

@@ -42,6 +42,7 @@ pub(super) const FILES: &[(&str, &str)] = embed![
     "ring.js",
     "session.js",
     "style.css",
+    "top.js",
     "value.js",
 ];
 

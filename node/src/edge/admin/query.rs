@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kvasir_admin_api::activity::STEP_MAX_SECONDS;
 use kvasir_admin_api::problem::code;
+use kvasir_admin_api::top::{LIMIT_DEFAULT, LIMIT_MAX};
 use kvasir_admin_api::{ApiResult, Problem};
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 
@@ -44,6 +45,14 @@ pub(super) fn step(query: Option<&str>) -> ApiResult<u32> {
     let step = std::str::from_utf8(&step).ok().and_then(|text| text.parse().ok());
     step.filter(|step| (1..=STEP_MAX_SECONDS).contains(step))
         .ok_or_else(|| bad_query(format!("`step` must be 1 to {STEP_MAX_SECONDS} (seconds)")))
+}
+
+pub(super) fn limit(query: Option<&str>) -> ApiResult<usize> {
+    let [Some(limit)] = values(query, ["limit"])? else { return Ok(LIMIT_DEFAULT) };
+    let limit = std::str::from_utf8(&limit).ok().and_then(|text| text.parse().ok());
+    limit
+        .filter(|limit| (1..=LIMIT_MAX).contains(limit))
+        .ok_or_else(|| bad_query(format!("`limit` must be 1 to {LIMIT_MAX}")))
 }
 
 pub(super) fn bucket(query: Option<&str>) -> ApiResult<Option<Bytes>> {

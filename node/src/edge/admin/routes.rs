@@ -16,7 +16,7 @@ use kvasir_admin_api::operations::SUPPORTED_OPERATIONS_HINT;
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::routes::RouteAccess;
 use kvasir_admin_api::routes::{self, ROUTES, Route};
-use kvasir_admin_api::{ApiResult, OperationPlan, OperationRequest, Probe, Problem};
+use kvasir_admin_api::{ApiResult, OperationPlan, OperationRequest, Probe, Problem, Top};
 use kvasir_core::access::{ClusterRole, Rights};
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 use serde::Serialize;
@@ -193,6 +193,7 @@ impl<B: AdminBackend> Admin<B> {
                 let whoami = self.access.whoami((&head.headers, remote), route_and_bucket, tls);
                 Ok(json(&whoami.map_err(AccessDenied::into_problem)?))
             }
+            (_, routes::TOP) => self.top(head, remote).await,
             (_, routes::OWNERS) => self.owners(head, remote, may_see_secrets).await,
             _ if route.access == RouteAccess::Data => {
                 self.forward_to_client_api(head, remote, body).await
@@ -258,6 +259,13 @@ impl<B: AdminBackend> Admin<B> {
             }
             _ => Err(unsupported("this route")),
         }
+    }
+
+    async fn top(&self, head: &Parts, remote: &RemoteClient) -> ApiResult<HttpResponse> {
+        let limit = query::limit(head.uri.query())?;
+        let can_read =
+            |bucket: &[u8]| self.access.can_read(credentials(&head.headers), remote, bucket);
+        Ok(json(&Top::from_reports(self.backend.top().await?, can_read).first(limit)))
     }
 
     /// Returns the owners of a key. Only operators also see the replicas' contents, as on

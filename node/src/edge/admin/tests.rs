@@ -17,6 +17,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::Request;
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::routes::{ROUTES, RouteAccess};
+use kvasir_admin_api::top::MemberReport;
 use kvasir_admin_api::{
     Activity, ApiResult, DocumentPut, DocumentResponse, InitRequest, KeyOwners, OperationPlan,
     OperationRequest, OperationState, OperationStatus, PartitionHealth, PartitionName, Probe,
@@ -235,6 +236,10 @@ impl AdminBackend for FakeBackend {
 
     fn activity(&self, step_seconds: u32) -> LocalBoxFuture<'_, Activity> {
         Box::pin(async move { Activity::from_reports(step_seconds, vec![], &[]) })
+    }
+
+    fn top(&self) -> LocalBoxFuture<'_, ApiResult<Vec<MemberReport>>> {
+        Box::pin(async { Ok(Vec::new()) })
     }
 
     fn owners(

@@ -13,8 +13,10 @@
 //! write in between becomes a sibling.
 
 mod keys;
+mod slow_log;
 
 use std::cell::OnceCell;
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -51,6 +53,7 @@ use super::watch::Watchers;
 use super::write;
 use crate::backpressure::Pressure;
 use crate::coordinator::{Conditions, Coordinator, KeyRequest};
+use crate::diagnosis::waits;
 use crate::edge::access::{Access, AccessRequest, credentials};
 use crate::edge::admission::{AdmissionGate, BATCH_WEIGHT, SINGLE_WEIGHT};
 use crate::edge::buckets::Buckets;
@@ -106,7 +109,7 @@ impl Api {
         B::Error: std::fmt::Display,
     {
         let Some(origin) = cors::allowed_origin(&self.limits.origins, request.headers()) else {
-            return self.dispatch(request, remote).await;
+            return waits::tracked(pin!(self.dispatch(request, remote))).await;
         };
         let mut response = match cors::preflight(request.method(), request.headers()) {
             Some(response) => {
@@ -118,7 +121,7 @@ impl Api {
                 );
                 response
             }
-            None => self.dispatch(request, remote).await,
+            None => waits::tracked(pin!(self.dispatch(request, remote))).await,
         };
         cors::add_headers(&mut response, origin);
         response
@@ -166,9 +169,10 @@ impl Api {
             Ok(Route::Bucket { bucket, change: false }) => {
                 (Operation::Bucket, self.get_settings(&head, bucket, remote))
             }
-            Ok(Route::Bucket { bucket, change: true }) => {
-                (Operation::Bucket, Box::pin(self.put_settings(head, body, bucket, remote)).await)
-            }
+            Ok(Route::Bucket { bucket, change: true }) => (
+                Operation::Bucket,
+                Box::pin(self.put_settings(head.clone(), body, bucket, remote)).await,
+            ),
             Ok(Route::Restore(id)) => (
                 Operation::Bucket,
                 Box::pin(self.change_restore_lock(&head, body, id, remote)).await,
@@ -186,7 +190,9 @@ impl Api {
             return response;
         }
         let bytes = response.body().size_hint().exact().unwrap_or(0);
-        self.stats.record_response(operation, response.status().as_u16(), started.elapsed(), bytes);
+        let duration = started.elapsed();
+        self.stats.record_response(operation, response.status().as_u16(), duration, bytes);
+        self.log_if_slow(&head, remote, operation, started, duration);
         response
     }
 

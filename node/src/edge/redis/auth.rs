@@ -115,7 +115,16 @@ impl ClientAuth {
 
     /// Like [`Self::may_read`], for the write right.
     pub fn may_write(&self, access: &Access, database: u8) -> bool {
-        access.allows(self.credential.as_deref(), &self.remote, &bucket(database), Rights::WRITE)
+        self.may(access, &bucket(database), Rights::WRITE)
+    }
+
+    /// Like [`Self::may_read`], for any rights on any bucket.
+    pub fn may(&self, access: &Access, bucket: &[u8], rights: Rights) -> bool {
+        access.allows(self.credential.as_deref(), &self.remote, bucket, rights)
+    }
+
+    pub fn address(&self) -> &str {
+        &self.remote.address
     }
 
     /// Handles `ACL WHOAMI`.

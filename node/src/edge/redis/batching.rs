@@ -13,8 +13,10 @@
 
 use std::cell::RefCell;
 use std::collections::{HashMap, HashSet};
+use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
@@ -31,6 +33,7 @@ use super::stats::{Lookups, RedisStats};
 use crate::backpressure::UnreadBytes;
 use crate::batcher::{self, Batcher};
 use crate::coordinator::{Coordinator, InlineVec, KeysRequest, RequestError};
+use crate::diagnosis::waits::{self, Waits};
 use crate::edge::admission::AdmissionGate;
 use crate::time_slice::pause;
 
@@ -72,7 +75,15 @@ struct StepOrigin {
 struct WaitingClient {
     pending_keys: usize,
     /// Taken when the last key is done.
-    waiting: Option<(PipelineResults, oneshot::Sender<PipelineResults>)>,
+    waiting: Option<(PipelineResults, oneshot::Sender<FinishedWave>)>,
+}
+
+struct FinishedWave {
+    results: PipelineResults,
+    /// The command that finished last, and what its key waited for since the batch began.
+    last: usize,
+    waits: Waits,
+    began: Instant,
 }
 
 /// The results of a pipeline or transaction, accumulated over its waves.
@@ -84,6 +95,8 @@ pub(super) struct PipelineResults {
     pub timed_out: bool,
     /// The number of waves in which that happened.
     pub timeouts: usize,
+    /// The command that ended the longest wave.
+    pub slowest: (Duration, usize),
 }
 
 struct CommandState {
@@ -112,7 +125,7 @@ impl CommandBatcher {
         results: PipelineResults,
         deadline: Instant,
     ) -> Option<PipelineResults> {
-        let (reply, done) = oneshot::channel();
+        let ((reply, done), since) = (oneshot::channel(), Instant::now());
         let waiting = (PipelineResults { timed_out: false, ..results }, reply);
         self.batcher.submit(
             wave,
@@ -125,7 +138,10 @@ impl CommandBatcher {
             },
             |pending, wave| pending.batch.add(wave, atomic_keys, waiting),
         );
-        done.await.ok()
+        let FinishedWave { mut results, last, waits, began } = done.await.ok()?;
+        waits::inherit(&waits, began, since);
+        results.slowest = results.slowest.max((since.elapsed(), last));
+        Some(results)
     }
 }
 
@@ -145,12 +161,12 @@ impl batcher::Batch for PendingBatch {
         let Self { owner, bucket, deadline, batch: Batch { keys, origins, clients, .. } } = *self;
         Box::pin(async move {
             let (clients, lookups) = (RefCell::new(clients), RefCell::default());
-            let request = KeysRequest { bucket, keys, deadline };
+            let (request, began) = (KeysRequest { bucket, keys, deadline }, Instant::now());
             let on_key_done = |index: usize, outcome| {
                 let (clients, lookups) = (&mut clients.borrow_mut(), &mut lookups.borrow_mut());
-                complete_key(clients, &origins[index], outcome, &owner.gate, lookups)
+                complete_key(clients, &origins[index], outcome, &owner.gate, lookups, began)
             };
-            owner.coordinator.keys(request, &on_key_done).await;
+            waits::tracked(pin!(owner.coordinator.keys(request, &on_key_done))).await;
             lookups.take().publish(&owner.stats);
         })
     }
@@ -162,7 +178,7 @@ impl Batch {
         &mut self,
         wave: impl ExactSizeIterator<Item = KeyStep>,
         atomic_keys: &HashSet<Bytes>,
-        waiting: (PipelineResults, oneshot::Sender<PipelineResults>),
+        waiting: (PipelineResults, oneshot::Sender<FinishedWave>),
     ) {
         let (client, mut pending_keys) = (self.clients.len(), 0);
         if client == 1 {
@@ -196,6 +212,7 @@ fn complete_key(
     outcome: Result<InlineVec<OpResult>, RequestError>,
     gate: &AdmissionGate,
     lookups: &mut Lookups,
+    began: Instant,
 ) {
     let mut key_results = outcome.map(InlineVec::into_iter);
     for origins in origins.chunk_by(|a, b| a.client == b.client) {
@@ -214,7 +231,8 @@ fn complete_key(
         }
         client.pending_keys -= 1;
         if let Some((results, reply)) = client.waiting.take_if(|_| client.pending_keys == 0) {
-            let _ = reply.send(results);
+            let (last, waits) = (origins[0].command, waits::current());
+            let _ = reply.send(FinishedWave { results, last, waits, began });
         }
     }
 }
@@ -236,7 +254,13 @@ impl PipelineResults {
         };
         let commands = planned.into_iter().enumerate().map(command).collect();
         (
-            Self { commands, reply_bytes: reply_bytes.clone(), timed_out: false, timeouts: 0 },
+            Self {
+                commands,
+                reply_bytes: reply_bytes.clone(),
+                timed_out: false,
+                timeouts: 0,
+                slowest: Default::default(),
+            },
             key_steps,
         )
     }

@@ -21,6 +21,7 @@ use super::run::RedisPort;
 use super::session::Session;
 use super::stats::PipelineStats;
 use super::table::is_blocking;
+use crate::diagnosis::waits;
 use crate::edge::budget::BudgetReservation;
 use crate::edge::drain::Drain;
 use crate::edge::stats::Operation;
@@ -126,7 +127,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
 
     /// Serves until either side ends the connection, or it is idle while the node drains.
     pub async fn run(mut self, drain: Drain) -> Result<(), &'static str> {
-        let ended = timed(pin!(self.serve(drain))).await;
+        let ended = timed(pin!(waits::tracked(pin!(self.serve(drain))))).await;
         self.session.end_subscriptions(self.port);
         ended
     }

@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use super::codec::RedisReply;
 use super::stats::RedisStats;
 use super::table::{ALL_COMMANDS, Command, KeyPositions, find, is_blocking};
+use crate::config::SlowLogConfig;
 use crate::edge::stats::{Operation, OperationStats, Protocol};
 use crate::glob::Matcher;
 
@@ -188,7 +189,7 @@ pub fn command(args: &[Bytes]) -> RedisReply {
     }
 }
 
-pub fn config(args: &[Bytes], value_max_bytes: usize) -> RedisReply {
+pub fn config(args: &[Bytes], value_max_bytes: usize, slow_log: &SlowLogConfig) -> RedisReply {
     let parameters = [
         ("save", String::new()),
         ("appendonly", "yes".to_string()),
@@ -197,6 +198,8 @@ pub fn config(args: &[Bytes], value_max_bytes: usize) -> RedisReply {
         ("maxmemory-policy", "noeviction".to_string()),
         ("proto-max-bulk-len", value_max_bytes.to_string()),
         ("timeout", "0".to_string()),
+        ("slowlog-log-slower-than", slow_log.threshold.0.as_micros().to_string()),
+        ("slowlog-max-len", slow_log.entries.to_string()),
         ("replica-read-only", "yes".to_string()),
         ("notify-keyspace-events", String::new()),
     ];

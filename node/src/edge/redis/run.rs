@@ -147,18 +147,19 @@ impl RedisPort {
         Ok(name)
     }
 
-    /// Runs a pipeline. The replies' memory is counted in `reply_bytes`.
+    /// Runs a pipeline. The replies' memory is counted in `reply_bytes`. Also returns the index of the
+    /// command that took longest.
     pub async fn run(
         &self,
         (database, arrived): (u8, Instant),
         mut commands: Vec<CommandPlan>,
         reply_bytes: &Rc<UnreadBytes>,
-    ) -> Vec<RedisReply> {
+    ) -> (Vec<RedisReply>, usize) {
         let prepared = self.prepare(database).await;
         let (bucket, _permit) =
             match prepared.and_then(|bucket| Ok((bucket, self.admit(&commands)?))) {
                 Ok(admitted) => admitted,
-                Err(reply) => return commands.iter().map(|_| reply.clone()).collect(),
+                Err(reply) => return (vec![reply; commands.len()], 0),
             };
         let (count, mut refused, mut index) = (commands.len(), Vec::new(), 0);
         commands.retain_mut(|command| {
@@ -180,19 +181,22 @@ impl RedisPort {
                 false => reply(op_results),
             });
         }
+        let mut slowest = 0;
         if !commands.is_empty() {
             let (results, steps) = PipelineResults::from_plans(commands, reply_bytes);
             let results =
                 self.run_waves((database, arrived), (steps, Submission::Pipeline), results).await;
             if let Some(results) = results {
+                slowest = completed + results.slowest.1;
                 results.reply(&mut replies, &mut costly).await;
             }
         }
         // Replies are missing if the batch's task ended early. Their outcome is unknown.
         replies.resize_with(count - refused.len(), || RequestError::unexpected_reply(true).into());
         if refused.is_empty() {
-            return replies;
+            return (replies, slowest);
         }
+        refused.iter().for_each(|(index, _)| slowest += usize::from(*index <= slowest));
         let (mut done, mut refused) = (replies.into_iter(), refused.into_iter().peekable());
         let reply = |at| {
             refused
@@ -200,7 +204,7 @@ impl RedisPort {
                 .map(|(_, error)| error)
                 .or_else(|| done.next())
         };
-        (0..count).filter_map(reply).collect()
+        ((0..count).filter_map(reply).collect(), slowest)
     }
 
     /// Runs steps in waves (see [`order`]). Returns `None` if their results were lost.

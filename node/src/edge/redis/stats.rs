@@ -101,6 +101,8 @@ impl Lookups {
 pub(super) struct PipelineStats<'a> {
     stats: &'a RedisStats,
     pub started: Instant,
+    /// When the last command or group of commands ended.
+    pub lap: Instant,
     counts: [Counts; Operation::ALL.len()],
     replies: u64,
     _in_flight: GaugeGuard<'a>,
@@ -108,9 +110,11 @@ pub(super) struct PipelineStats<'a> {
 
 impl<'a> PipelineStats<'a> {
     pub fn start(stats: &'a RedisStats, commands: usize) -> Self {
+        let started = Instant::now();
         Self {
             stats,
-            started: Instant::now(),
+            started,
+            lap: started,
             counts: Default::default(),
             replies: 0,
             _in_flight: GaugeGuard::by(&stats.in_flight, commands as u64),

@@ -67,7 +67,9 @@ impl TestStore {
     fn rebuild_unverified(&self) -> usize {
         let mut rebuilt = 0;
         while let Some(chunk) = self.merkle.tree().unverified_chunks(0).1 {
-            assert!(self.run(self.merkle.verify_chunk(&self.store, chunk)).unwrap().rebuilt);
+            assert!(
+                self.run(self.merkle.verify_chunk(&self.store, chunk, |_, _| ())).unwrap().rebuilt
+            );
             rebuilt += 1;
         }
         rebuilt
@@ -168,7 +170,7 @@ fn merkle_verification_reports_and_repairs_wrong_leaf() {
     open.merkle.tree().toggle(hash, 0xbad);
     let (mut wrong, mut keys) = (Vec::new(), 0);
     for chunk in 0..open.merkle.tree().chunk_count() {
-        let check = open.run(open.merkle.verify_chunk(&open.store, chunk)).unwrap();
+        let check = open.run(open.merkle.verify_chunk(&open.store, chunk, |_, _| ())).unwrap();
         assert!(!check.rebuilt);
         wrong.extend(check.wrong_leaves);
         keys += check.keys;

@@ -31,6 +31,8 @@ impl MetricsPage {
             .collect();
         let rows: Vec<(Labels<'_>, u64)> = labels.iter().map(|(l, n)| (&l[..], *n)).collect();
         self.counters("problems_total", "Error responses, by error code.", &rows);
+        let help = "Requests that took at least slow_log.threshold.";
+        self.counter("slow_requests_total", help, stats.requests.slow_log.total());
         self.connections(stats, redis);
     }
 

@@ -8,16 +8,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kvasir_admin_api::activity::{ActivityReport, NodeActivity, RepairProgress};
+use kvasir_admin_api::top::MemberReport;
 use kvasir_admin_api::{Activity, ApiResult, KeyOwner, KeyOwners, ReplicaSummary};
 use kvasir_core::id::NodeId;
 use kvasir_core::usage::UsageQuery;
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, timeout_at};
 
-use super::report;
+use super::{report, top};
 use crate::cluster::{Control, changes};
 use crate::edge::stats::LATENCY_BOUNDS_US;
-use crate::peer::{Inspection, Refusal, Reply, Request};
+use crate::peer::{Inspection, Peers, Refusal, Reply, Request};
 use crate::replica::ClusterView;
 use crate::shared::NodeContext;
 
@@ -39,9 +40,14 @@ pub async fn record_history(shared: Arc<NodeContext>, control: Rc<Control>) {
 
 /// Serves an inspection of this node. The response is JSON, so that later versions can add fields
 /// without a new peer protocol.
-pub async fn serve(shared: &NodeContext, inspection: Inspection) -> Result<Bytes, Refusal> {
+pub async fn serve(
+    shared: &NodeContext,
+    peers: &Peers,
+    inspection: Inspection,
+) -> Result<Bytes, Refusal> {
     let json = match inspection {
         Inspection::Activity { step_seconds } => serde_json::to_vec(&report(shared, step_seconds)),
+        Inspection::Top => serde_json::to_vec(&top::report(shared, peers).await),
         Inspection::Replica { bucket, key } => {
             let formed = shared.views.load().formed.clone();
             let formed = formed.ok_or_else(|| Refusal::NotServing("no cluster yet".to_owned()))?;
@@ -89,7 +95,9 @@ async fn inspect_member<T: DeserializeOwned>(
 ) -> Result<T, String> {
     let json = async {
         if node == view.me {
-            return serve(shared, inspection).await.map_err(|reason| reason.to_string());
+            return serve(shared, &control.peers, inspection)
+                .await
+                .map_err(|reason| reason.to_string());
         }
         let address = view.reachable(node).ok_or("the node is down")?;
         match control.peers.call(node, address, None, Request::Inspect(inspection), deadline).await
@@ -123,6 +131,19 @@ pub(super) async fn activity(
     let mut reports = vec![report(shared, step_seconds)];
     reports.extend(join_all(requests).await.into_iter().flatten());
     Activity::from_reports(step_seconds, reports, &LATENCY_BOUNDS_US)
+}
+
+pub(super) async fn top(shared: &NodeContext, control: &Control) -> ApiResult<Vec<MemberReport>> {
+    let (view, deadline) = (&shared.views.load(), Instant::now() + top::REPORT_TIMEOUT);
+    let document = view.formed.as_ref().ok_or_else(changes::not_formed)?.ring.document();
+    let reports = document.members.iter().map(async |(id, member)| {
+        let report = match document.feature_level.is_base() && *id != view.me {
+            true => Err("not asked until the upgrade to feature level 9 is complete".to_owned()),
+            false => inspect_member((shared, control, view), *id, Inspection::Top, deadline).await,
+        };
+        MemberReport { id: *id, machine: member.machine.clone(), report }
+    });
+    Ok(join_all(reports).await)
 }
 
 pub(super) async fn owners(

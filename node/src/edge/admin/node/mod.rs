@@ -5,6 +5,7 @@ mod metrics;
 mod modes;
 mod repairs;
 pub mod report;
+mod top;
 
 use std::rc::Rc;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use kvasir_admin_api::probes::{
     CHECK_LOOPS, CHECK_NOT_DRAINING, CHECK_PEERS, CHECK_RECOVERY, CHECK_RING, CHECK_STORAGE,
 };
 use kvasir_admin_api::problem::code;
+use kvasir_admin_api::top::MemberReport;
 use kvasir_admin_api::{
     Activity, ApiResult, DocumentPut, DocumentResponse, InitRequest, KeyOwners, OperationPlan,
     OperationRequest, OperationStatus, Probe, ProbeCheck, Problem, RecoverRequest, RecoveryPlan,
@@ -212,6 +214,10 @@ impl AdminBackend for NodeBackend {
 
     fn activity(&self, step_seconds: u32) -> LocalBoxFuture<'_, Activity> {
         Box::pin(inspect::activity(&self.shared, &self.control, step_seconds))
+    }
+
+    fn top(&self) -> LocalBoxFuture<'_, ApiResult<Vec<MemberReport>>> {
+        Box::pin(inspect::top(&self.shared, &self.control))
     }
 
     fn owners(

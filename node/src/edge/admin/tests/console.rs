@@ -10,12 +10,13 @@ use crate::edge::admin::console::FILES;
 use crate::edge::http::gateway::{GatewayJob, IN_FLIGHT_MAX};
 use crate::remote::PeerIdentity;
 
-const DATA_ROUTES: [(&str, &str); 5] = [
+const DATA_ROUTES: [(&str, &str); 6] = [
     ("GET", "/v1/owners?bucket=cart&key=k"),
     ("GET", "/v1/data/buckets"),
     ("GET", "/v1/data/usage"),
     ("GET", "/v1/data/kv/cart"),
     ("POST", "/v1/data/batch"),
+    ("GET", "/v1/top"),
 ];
 
 /// A fake worker that echoes each request.

@@ -93,7 +93,7 @@ impl Session {
                 return CommandFailure::NotRun.into();
             }
             let plans = vec![pop.plan_on(vec![key.clone()])];
-            let reply = port.run((self.database, self.arrived), plans, &reply_bytes).await.pop();
+            let reply = port.run((self.database, self.arrived), plans, &reply_bytes).await.0.pop();
             if let Some(reply) = reply.filter(|reply| *reply != RedisReply::NullArray) {
                 return reply;
             }

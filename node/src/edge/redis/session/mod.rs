@@ -7,6 +7,7 @@ mod blocking;
 mod exec;
 mod pubsub;
 mod setup;
+mod slow_log;
 mod transaction;
 
 use std::rc::Rc;
@@ -140,32 +141,33 @@ impl Session {
         let stats = &mut PipelineStats::start(&port.stats, commands.len());
         let mut pending = (SmallVec::new(), Vec::with_capacity(commands.len()));
         let mut published = Vec::new();
-        for args in commands {
-            let parsed = match self.parse(port, &args) {
+        for args in &commands {
+            let parsed = match self.parse(port, args) {
                 Ok(ParsedCommand::Publish) => {
-                    stats.received(Operation::Other, &args);
+                    stats.received(Operation::Other, args);
                     self.run_pending(port, &mut pending, out, stats).await;
-                    published.push(self.publish(port, &args).await);
+                    published.push(self.publish(port, args).await);
                     continue;
                 }
                 Ok(ParsedCommand::Pop(name, pop)) => {
-                    self.flush_published(&mut published, out, stats).await;
+                    self.flush_published(port, &mut published, out, stats).await;
                     self.run_pending(port, &mut pending, out, stats).await;
-                    Box::pin(self.pop(port, (name, &args, &pop), out, stats)).await;
+                    Box::pin(self.pop(port, (name, args, &pop), out, stats)).await;
+                    self.log_if_slow(port, args, None, stats);
                     continue;
                 }
                 Ok(ParsedCommand::Script(command)) => {
-                    Box::pin(self.eval(port, command, &args)).await
+                    Box::pin(self.eval(port, command, args)).await
                 }
                 Ok(ParsedCommand::Ready(queued)) => Ok(queued),
                 Err(reply) => Err(reply),
             };
-            self.flush_published(&mut published, out, stats).await;
+            self.flush_published(port, &mut published, out, stats).await;
             let operation = parsed.as_ref().map_or(Operation::Other, QueuedCommand::operation);
-            stats.received(operation, &args);
+            stats.received(operation, args);
             match parsed {
-                Ok(QueuedCommand::Keys(name, planned)) if self.queue.is_none() => {
-                    pending.0.push(name);
+                Ok(QueuedCommand::Keys(_, planned)) if self.queue.is_none() => {
+                    pending.0.push(&args[..]);
                     pending.1.push(match &self.watch {
                         Some(watch) => watch.make_atomic(self.database, planned),
                         None => planned,
@@ -174,12 +176,12 @@ impl Session {
                 }
                 Ok(_) | Err(_) => self.run_pending(port, &mut pending, out, stats).await,
             }
-            self.run_or_enqueue(port, (parsed, &args, operation), out, stats).await;
+            self.run_or_enqueue(port, (parsed, args, operation), out, stats).await;
             if self.should_close {
                 return;
             }
         }
-        self.flush_published(&mut published, out, stats).await;
+        self.flush_published(port, &mut published, out, stats).await;
         self.run_pending(port, &mut pending, out, stats).await;
     }
 
@@ -191,6 +193,7 @@ impl Session {
         out: &mut ReplyBuffer,
         stats: &mut PipelineStats<'_>,
     ) {
+        let transaction_key = self.transaction_key(args);
         let reply = match (parsed, &mut self.queue) {
             (Err(reply), queue) => {
                 self.transaction_aborted |= queue.is_some();
@@ -217,11 +220,13 @@ impl Session {
         };
         stats.completed_as(args.first().map_or(b"", |name| name), operation, &reply);
         self.write_reply(operation, &reply, out, stats);
+        self.log_if_slow(port, args, transaction_key, stats);
     }
 
     /// Awaits the pending `PUBLISH` commands and writes their replies.
     async fn flush_published(
         &self,
+        port: &RedisPort,
         published: &mut Vec<Result<PublishReceipt, RedisReply>>,
         out: &mut ReplyBuffer,
         stats: &mut PipelineStats<'_>,
@@ -230,6 +235,7 @@ impl Session {
             let reply = Box::pin(pubsub::publish_reply(published)).await;
             stats.completed_as(b"publish", Operation::Other, &reply);
             self.write_reply(Operation::Other, &reply, out, stats);
+            self.log_if_slow(port, &[Bytes::from_static(b"publish")], None, stats);
         }
     }
 
@@ -248,20 +254,22 @@ impl Session {
     async fn run_pending(
         &self,
         port: &RedisPort,
-        (names, pending): &mut (SmallVec<[&'static str; 64]>, Vec<CommandPlan>),
+        (commands, pending): &mut (SmallVec<[&[Bytes]; 64]>, Vec<CommandPlan>),
         out: &mut ReplyBuffer,
         stats: &mut PipelineStats<'_>,
     ) {
         if !pending.is_empty() {
             let operations: SmallVec<[_; 64]> = pending.iter().map(key_operation).collect();
             let reply_bytes = port.new_reply_counter();
-            let replies = port
+            let (replies, slowest) = port
                 .run((self.database, self.arrived), std::mem::take(pending), &reply_bytes)
                 .await;
-            for ((name, operation), reply) in names.drain(..).zip(operations).zip(&replies) {
-                stats.completed_as(name.as_bytes(), operation, reply);
+            for ((args, operation), reply) in commands.iter().zip(operations).zip(&replies) {
+                stats.completed_as(&args[0], operation, reply);
                 self.write_reply(operation, reply, out, stats);
             }
+            self.log_if_slow(port, commands[slowest], None, stats);
+            commands.clear();
         }
     }
 
@@ -474,10 +482,13 @@ impl Session {
             (b"ACL", _) => error(unsupported::error_message(&args[0])),
             (b"CLIENT", _) => self.client(args),
             (b"COMMAND", _) => info::command(args),
-            (b"CONFIG", _) => info::config(args, port.value_max_bytes),
+            (b"CONFIG", _) => {
+                info::config(args, port.value_max_bytes, &port.stats.requests.slow_log.config)
+            }
             (b"TIME", _) => info::time((port.now_us)()),
             (b"CLUSTER", _) => error("ERR This instance has cluster support disabled"),
-            (b"MODULE" | b"SLOWLOG" | b"LATENCY", _) => match &args[1].to_ascii_uppercase()[..] {
+            (b"SLOWLOG", _) => self.slow_log(port, args).unwrap_or_else(|error| error),
+            (b"MODULE" | b"LATENCY", _) => match &args[1].to_ascii_uppercase()[..] {
                 b"LIST" | b"GET" | b"LATEST" => RedisReply::List(Vec::new()),
                 b"LEN" => RedisReply::Number(0),
                 _ => error("ERR unknown subcommand"),

@@ -87,6 +87,7 @@ impl Session {
             match port
                 .run((database, self.arrived), vec![read], &port.new_reply_counter())
                 .await
+                .0
                 .pop()
             {
                 Some(RedisReply::Bytes(fingerprint)) => {

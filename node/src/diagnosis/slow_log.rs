@@ -1,0 +1,95 @@
+//! The latest slow requests of a node, from both client ports.
+
+use std::collections::VecDeque;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use kvasir_admin_api::top::TimeSpent;
+use tokio::time::Instant;
+
+use super::waits::Waits;
+use crate::config::SlowLogConfig;
+
+#[derive(Debug)]
+pub struct SlowLog {
+    pub config: SlowLogConfig,
+    state: Mutex<State>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    /// Newest first, each with its number.
+    entries: VecDeque<(u64, SlowEntry)>,
+    total: u64,
+}
+
+#[derive(Clone, Debug)]
+pub struct SlowEntry {
+    /// `http` or `redis`.
+    pub api: &'static str,
+    pub command: &'static str,
+    /// Empty if the request is not confined to one bucket.
+    pub bucket: Vec<u8>,
+    /// Its first key, or empty.
+    pub key: Vec<u8>,
+    pub client: String,
+    pub began: Instant,
+    pub duration: Duration,
+    pub waits: Waits,
+}
+
+impl SlowEntry {
+    pub fn time_spent(&self) -> TimeSpent {
+        let Waits { queue_us, lease_us, disk_us, peer_us, slowest_peer, .. } = self.waits;
+        let waits = [queue_us, lease_us, disk_us, peer_us].map(u128::from);
+        let ms = |us: u128| us as f64 / 1_000.0;
+        let [queue_ms, lease_ms, disk_ms, peer_ms] = waits.map(ms);
+        let other_ms = ms(self.duration.as_micros().saturating_sub(waits.iter().sum()));
+        let peer = slowest_peer.map(|(_, node)| node);
+        TimeSpent { queue_ms, lease_ms, disk_ms, peer_ms, other_ms, peer }
+    }
+}
+
+impl Default for SlowLog {
+    fn default() -> Self {
+        Self::new(SlowLogConfig::default())
+    }
+}
+
+impl SlowLog {
+    pub fn new(config: SlowLogConfig) -> Self {
+        Self { config, state: Mutex::default() }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn is_slow(&self, duration: Duration) -> bool {
+        duration >= self.config.threshold.0
+    }
+
+    pub fn add(&self, mut entry: SlowEntry) {
+        // A command with a longer key is invalid, but can still be slow.
+        entry.key.truncate(kvasir_core::limits::KEY_MAX_BYTES);
+        entry.key.shrink_to_fit();
+        let State { entries, total } = &mut *self.lock();
+        entries.push_front((*total, entry));
+        entries.truncate(self.config.entries as usize);
+        *total += 1;
+    }
+
+    /// Returns the entries with their numbers, newest first.
+    pub fn entries(&self) -> Vec<(u64, SlowEntry)> {
+        self.lock().entries.iter().cloned().collect()
+    }
+
+    /// The number of slow requests since the start.
+    pub fn total(&self) -> u64 {
+        self.lock().total
+    }
+
+    pub fn remove(&self, is_selected: impl Fn(&SlowEntry) -> bool) {
+        self.lock().entries.retain(|(_, entry)| !is_selected(entry));
+    }
+}

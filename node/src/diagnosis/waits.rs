@@ -1,0 +1,170 @@
+//! Where the time of a request goes.
+//!
+//! Code that has waited calls [`record`], which charges the enclosing [`tracked`] future. Work that
+//! runs in another task returns its [`Waits`] with its result, for the requester to [`inherit`].
+//! Concurrent waits of one future count once, so the sum never exceeds its duration.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::time::Duration;
+
+use kvasir_core::id::NodeId;
+use tokio::time::Instant;
+
+#[derive(Clone, Copy, Debug)]
+pub enum Cause {
+    /// Other requests on this node: for the same key, for memory or for a time slice.
+    Queue,
+    /// Another node holds the key's lease.
+    Lease,
+    Disk,
+    Peer(NodeId),
+}
+
+impl Cause {
+    /// The cause of a wait for the replica on `node`.
+    pub fn replica(node: NodeId, me: NodeId) -> Self {
+        if node == me { Self::Disk } else { Self::Peer(node) }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Waits {
+    pub queue_us: u32,
+    pub lease_us: u32,
+    pub disk_us: u32,
+    pub peer_us: u32,
+    /// The longest single wait for a peer.
+    pub slowest_peer: Option<(u32, NodeId)>,
+    /// The time up to here is accounted for.
+    until: Option<Instant>,
+}
+
+thread_local! {
+    static CURRENT: RefCell<Waits> = const { RefCell::new(Waits::NONE) };
+}
+
+impl Waits {
+    const NONE: Self =
+        Self { queue_us: 0, lease_us: 0, disk_us: 0, peer_us: 0, slowest_peer: None, until: None };
+
+    /// Returns the part of an interval that is not yet accounted for.
+    fn claim(&mut self, since: Instant, now: Instant) -> u32 {
+        let since = self.until.replace(now).map_or(since, |until| until.max(since));
+        micros(now - since)
+    }
+
+    fn add(&mut self, cause: Cause, us: u32) {
+        let sum = match cause {
+            Cause::Queue => &mut self.queue_us,
+            Cause::Lease => &mut self.lease_us,
+            Cause::Disk => &mut self.disk_us,
+            Cause::Peer(node) => {
+                self.slowest_peer = self.slowest_peer.max(Some((us, node)));
+                &mut self.peer_us
+            }
+        };
+        *sum = sum.saturating_add(us);
+    }
+}
+
+fn micros(duration: Duration) -> u32 {
+    duration.as_micros().try_into().unwrap_or(u32::MAX)
+}
+
+/// Gives `work` its own [`Waits`].
+pub fn tracked<F: Future>(mut work: Pin<&mut F>) -> impl Future<Output = F::Output> {
+    let mut own = Waits::NONE;
+    poll_fn(move |cx| {
+        let outer = CURRENT.replace(own);
+        let polled = work.as_mut().poll(cx);
+        own = CURRENT.replace(outer);
+        polled
+    })
+}
+
+/// Records a wait that ends now.
+pub fn record(cause: Cause, since: Instant) {
+    CURRENT.with_borrow_mut(|waits| {
+        let us = waits.claim(since, Instant::now());
+        waits.add(cause, us);
+    });
+}
+
+/// Awaits `work`, and records the wait.
+pub async fn on<T>(cause: Cause, work: impl Future<Output = T>) -> T {
+    let since = Instant::now();
+    let output = work.await;
+    record(cause, since);
+    output
+}
+
+/// Records a wait for a batch that has just ended. The time until it `began` counts as queueing.
+pub fn inherit(batch: &Waits, began: Instant, since: Instant) {
+    CURRENT.with_borrow_mut(|waits| {
+        let mut left = waits.claim(since, batch.until.unwrap_or(began).max(since));
+        let peer = batch.slowest_peer.map(|(_, node)| (Cause::Peer(node), batch.peer_us));
+        // A request can join a batch that already waits for its lease, so that is cut short first.
+        let others = [
+            (Cause::Disk, batch.disk_us),
+            (Cause::Queue, batch.queue_us.saturating_add(micros(began - since))),
+            (Cause::Lease, batch.lease_us),
+        ];
+        for (cause, us) in peer.into_iter().chain(others) {
+            waits.add(cause, us.min(left));
+            left = left.saturating_sub(us);
+        }
+    });
+}
+
+pub fn current() -> Waits {
+    CURRENT.with_borrow(|waits| *waits)
+}
+
+/// Returns the waits so far, and starts over.
+pub fn take() -> Waits {
+    CURRENT.take()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use tokio::time::sleep;
+
+    use super::*;
+
+    async fn wait(cause: Cause, ms: u64) {
+        on(cause, sleep(Duration::from_millis(ms))).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn futures_are_charged_separately_and_overlaps_once() {
+        let first = pin!(async {
+            tokio::join!(wait(Cause::Disk, 3), wait(Cause::Lease, 10));
+            current()
+        });
+        let second = pin!(async {
+            wait(Cause::Queue, 5).await;
+            current()
+        });
+        let (first, second) = tokio::join!(tracked(first), tracked(second));
+        assert_eq!((first.disk_us, first.lease_us, first.queue_us), (3_000, 7_000, 0));
+        assert_eq!((second.disk_us, second.queue_us), (0, 5_000));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_inherits_only_what_it_waited_for() {
+        let (start, ms) = (Instant::now(), Duration::from_millis);
+        sleep(ms(4)).await;
+        wait(Cause::Lease, 10).await;
+        wait(Cause::Disk, 2).await;
+        let batch = take();
+        for (joined, expected) in [(0, (4_000, 10_000, 2_000)), (13, (0, 1_000, 2_000))] {
+            inherit(&batch, start + ms(4), start + ms(joined));
+            let own = take();
+            assert_eq!((own.queue_us, own.lease_us, own.disk_us), expected);
+        }
+    }
+}
