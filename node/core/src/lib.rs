@@ -26,6 +26,7 @@ pub mod flow;
 pub mod gossip;
 pub mod hinted_handoff;
 pub mod id;
+pub mod invariants;
 pub mod limits;
 pub mod list;
 pub mod merkle;

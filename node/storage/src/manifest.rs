@@ -102,8 +102,30 @@ impl Manifest {
 
     /// Atomically replaces the manifest in `dir`. Fails like [`meta::replace`].
     pub(crate) fn store(&self, disk: &dyn Disk, dir: &Path) -> Result<(), IoFailure> {
+        if cfg!(any(test, feature = "invariants")) {
+            self.assert_invariants();
+        }
         let sealed = envelope::seal(&MANIFEST, 0, &self.encode());
         meta::replace_file(disk, &dir.join(FILE), &sealed)
+    }
+
+    fn assert_invariants(&self) {
+        let mut numbers = Vec::from_iter(self.file_numbers());
+        numbers.sort_unstable();
+        assert!(numbers.is_sorted_by(|a, b| a < b), "a file is listed twice: {self:?}");
+        assert!(numbers.last() < Some(&self.next_file), "a file number can be reused: {self:?}");
+        for (depth, level) in self.levels.iter().enumerate() {
+            let is_disjoint = depth == 0 || level.is_sorted_by(|a, b| a.last < b.first);
+            assert!(is_disjoint, "tables overlap in level {depth}: {self:?}");
+            for table in level {
+                assert!(table.first <= table.last, "a table has no range: {table:?}");
+                assert!(
+                    table.max_seq <= self.floor,
+                    "a flushed change would be replayed: {self:?}"
+                );
+            }
+        }
+        assert_eq!(Self::decode(&self.encode()).as_ref(), Some(self));
     }
 
     pub(crate) fn file_numbers(&self) -> impl Iterator<Item = u64> {
@@ -255,6 +277,7 @@ mod tests {
         assert_eq!(Manifest::load(&disk, dir), Ok(None));
         let stored = Manifest {
             floor: 5,
+            next_file: 2,
             levels: vec![vec![TableEntry {
                 id: 1,
                 bytes: 2,

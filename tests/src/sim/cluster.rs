@@ -45,6 +45,7 @@ pub fn run<T>(body: impl Future<Output = T>) -> T {
         let log = kvasir::config::LogConfig { filter, format: kvasir::config::LogFormat::Text };
         kvasir::serve::logging::start(&log).expect("a good filter");
     }
+    kvasir_core::invariants::check_on_this_thread();
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_time()
         .start_paused(true)

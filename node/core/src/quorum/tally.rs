@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 use smallvec::{SmallVec, smallvec};
 
 use crate::id::NodeId;
+use crate::invariants;
 use crate::quorum::{ConsistencyLevel, LevelError};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -239,6 +240,9 @@ impl QuorumTally {
                 self.acks.push(counted as u16);
             }
         }
+        if invariants::are_checked() {
+            self.assert_acks();
+        }
         Ok(self.progress)
     }
 
@@ -366,25 +370,28 @@ impl QuorumTally {
     /// Returns the first of `candidates` that helps to reach the level, if the `queried` nodes that
     /// have not failed are too few.
     pub fn next_to_query(&self, queried: &[NodeId], candidates: &[NodeId]) -> Option<NodeId> {
-        let can_count = |slot: &usize| match self.slot_states[*slot] {
+        let Layout { owners, slots, requirements, .. } = &*self.layout;
+        let (owners, slots, mut first) = (&owners[..], &slots[..], candidates.len());
+        let can_count = |slot: &Slot, state| match state {
             ReplyState::Outstanding => {
-                let owners = &self.layout.owners[self.layout.slots[*slot].owners.clone()];
-                owners.iter().all(|(node, _)| queried.contains(node))
+                owners[slot.owners.clone()].iter().all(|(node, _)| queried.contains(node))
             }
             state => state == ReplyState::Acknowledged,
         };
-        let short = self.layout.requirements.iter().filter(|requirement| {
+        for requirement in requirements {
             let required = requirement.required as usize;
-            queried.len() + self.acks.len() < required
-                || self.slots_in_scope(requirement).filter(can_count).count() < required
-        });
-        let helps = |requirement: &Requirement, node: &NodeId| {
-            self.find(*node).is_ok_and(|(_, slot)| requirement.counts(&self.layout.slots[slot]))
-        };
-        short
-            .filter_map(|requirement| candidates.iter().position(|node| helps(requirement, node)))
-            .min()
-            .map(|index| candidates[index])
+            let counting = slots
+                .iter()
+                .zip(&self.slot_states)
+                .filter(|(slot, state)| requirement.counts(slot) && can_count(slot, **state));
+            if queried.len() + self.acks.len() < required || counting.count() < required {
+                let helps = |node: &NodeId| {
+                    self.find(*node).is_ok_and(|(_, slot)| requirement.counts(&slots[slot]))
+                };
+                first = candidates[..first].iter().position(helps).unwrap_or(first);
+            }
+        }
+        candidates.get(first).copied()
     }
 
     /// Returns the nodes that have not replied yet, owners before fallback nodes.
@@ -408,7 +415,7 @@ impl QuorumTally {
         self.slot_states[slot] = self
             .fallback_replies(slot)
             .fold(owners.min().unwrap_or(ReplyState::Failed), ReplyState::max);
-        self.progress = QuorumProgress::Done;
+        let before = std::mem::replace(&mut self.progress, QuorumProgress::Done);
         for requirement in &self.layout.requirements {
             let (counted, outstanding) = self.count_slots(requirement);
             if counted + outstanding < requirement.required {
@@ -419,7 +426,31 @@ impl QuorumTally {
                 self.progress = QuorumProgress::NeedMore;
             }
         }
+        if invariants::are_checked() && before == QuorumProgress::Done {
+            assert_eq!(self.progress, before, "a level that was reached is lost: {self:?}");
+        }
         self.progress
+    }
+
+    /// Recounts from the list of acknowledgements, independently of the slots' states.
+    fn assert_acks(&self) {
+        let acks = self.acks();
+        let is_valid =
+            |(at, node): (usize, &NodeId)| self.has_acked(*node) && !acks[..at].contains(node);
+        assert!(acks.iter().enumerate().all(is_valid), "a node counts twice or unasked: {self:?}");
+        let is_stored = |index: usize, slot: &Slot| {
+            let owners = &self.layout.owners[slot.owners.clone()];
+            (!owners.is_empty() && owners.iter().all(|(node, _)| acks.contains(node)))
+                || self.fallbacks.iter().any(|(node, at)| *at == index && acks.contains(node))
+        };
+        let is_reached = self.layout.requirements.iter().all(|requirement| {
+            let slots = self.layout.slots.iter().enumerate();
+            slots
+                .filter(|(index, slot)| requirement.counts(slot) && is_stored(*index, slot))
+                .count()
+                >= requirement.required as usize
+        });
+        assert_eq!(self.progress == QuorumProgress::Done, is_reached, "{self:?}");
     }
 
     fn fallback_replies(&self, slot: usize) -> impl Iterator<Item = ReplyState> {
@@ -429,10 +460,6 @@ impl QuorumTally {
             .enumerate()
             .filter(move |(_, (_, fallback_slot))| *fallback_slot == slot);
         indexes.map(|(index, _)| self.replies[self.layout.owners.len() + index])
-    }
-
-    fn slots_in_scope(&self, requirement: &Requirement) -> impl Iterator<Item = usize> {
-        (0..self.layout.slots.len()).filter(|slot| requirement.counts(&self.layout.slots[*slot]))
     }
 
     /// Returns the numbers of acknowledged and outstanding slots in a requirement's scope.
@@ -462,9 +489,15 @@ impl QuorumTally {
     }
 
     /// Returns the indexes of a node's reply and of its slot.
+    #[inline(always)]
     fn find(&self, node: NodeId) -> Result<(usize, usize), LevelError> {
-        match self.nodes().enumerate().find(|(_, (other, _))| *other == node) {
-            Some((index, (_, slot))) => Ok((index, *slot)),
+        let (owners, is_node) =
+            (&self.layout.owners[..], |(other, _): &(NodeId, usize)| *other == node);
+        if let Some(index) = owners.iter().position(is_node) {
+            return Ok((index, owners[index].1));
+        }
+        match self.fallbacks.iter().position(is_node) {
+            Some(index) => Ok((owners.len() + index, self.fallbacks[index].1)),
             None => Err(LevelError::NotCounted(node)),
         }
     }

@@ -6,7 +6,7 @@ use smallvec::SmallVec;
 
 use crate::redis::expiry::{Expiries, TtlSetting, TtlSettings};
 use crate::version::codec::SiblingHeader;
-use crate::version::codec::table::{self, TABLE_VERSION};
+use crate::version::codec::table::{self, Actors, TABLE_VERSION};
 use crate::version::dot::{Actor, Dot};
 use crate::version::hybrid_clock::Timestamp;
 use crate::version::rank::Rank;
@@ -163,8 +163,6 @@ impl RecordSummary {
         Ok(Self { incarnation, any, latest })
     }
 }
-
-type Actors = SmallVec<[Actor; 8]>;
 
 /// The entries of a stored record that can keep its key visible.
 struct Entries<'a> {

@@ -104,7 +104,8 @@ impl SiblingSet {
     pub fn size_estimate(&self) -> usize {
         let siblings = self.siblings().summary();
         let values = 32 * self.siblings().len() + siblings.prefix_bytes + siblings.value_bytes;
-        16 * (1 + self.context().vector().len())
+        24 + 16 * (self.context().range_count() + self.timeline().ttls.len())
+            + 20 * self.timeline().lanes.len()
             + values
             + self.register().map_or(0, |register| 64 + 16 * register.receipts.len())
             + self.proposal().filter(|_| !self.is_large()).map_or(0, Self::size_estimate)

@@ -183,8 +183,9 @@ impl Increments {
         self.0.is_none()
     }
 
+    #[inline]
     pub(crate) fn summary(&self) -> RunSummary {
-        self.map().summary()
+        self.0.as_ref().map(|all| all.runs.summary()).unwrap_or_default()
     }
 
     /// Returns all runs in the order of their dots.
@@ -291,9 +292,10 @@ impl Increments {
 
     /// Returns the runs that have any of the dots from `first` to count `last`.
     fn overlapping(&self, first: Dot, last: u64) -> impl Iterator<Item = IncrementRun<'_>> {
-        let before = self.map().floor(&first).map(to_run);
-        let before = before.filter(|run| run.first.actor.dot(run.last) >= first);
-        self.map().range(before.map_or(first, |run| run.first)..=first.actor.dot(last)).map(to_run)
+        let (runs, end) = (self.map(), first.actor.dot(last));
+        let from = runs.partition_point(|dot| *dot <= first).saturating_sub(1);
+        let near = runs.slice(from..runs.len()).map(to_run).take_while(move |run| run.first <= end);
+        near.filter(move |run| run.first.actor.dot(run.last) >= first)
     }
 
     /// Returns the stored runs, clipped to the dots from `first` to count `last`.
@@ -329,6 +331,17 @@ impl Increments {
                 other_context.ranges().flat_map(|(first, last)| self.overlapping(first, last));
             touched.filter(is_disputed).collect()
         };
+        if touched.is_empty() {
+            drop(touched);
+            let new: SmallVec<[_; 2]> = other.runs_beyond(self).map(|run| run.first).collect();
+            let new = new.into_iter().filter_map(|first| other.run_starting_at(first));
+            let mut changed = false;
+            for part in new.flat_map(|run| run.outside(context)) {
+                self.add(part);
+                changed = true;
+            }
+            return changed;
+        }
         touched.sort_unstable_by_key(|run| run.first);
         touched.dedup_by_key(|run| run.first);
         let mut merged = Self::new();

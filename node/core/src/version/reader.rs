@@ -69,6 +69,7 @@ impl<'a> Reader<'a> {
         Self { rest: bytes, shared: Some(bytes) }
     }
 
+    #[inline(always)]
     pub(crate) fn take(
         &mut self,
         length: usize,
@@ -80,6 +81,7 @@ impl<'a> Reader<'a> {
         Ok(taken)
     }
 
+    #[inline(always)]
     pub(crate) fn byte(&mut self, item: &'static str) -> Result<u8, CodecError> {
         Ok(self.take(1, item)?[0])
     }
@@ -103,6 +105,7 @@ impl<'a> Reader<'a> {
         }
     }
 
+    #[inline(always)]
     pub(crate) fn fixed(&mut self, item: &'static str) -> Result<u64, CodecError> {
         let mut bytes = [0; 8];
         bytes.copy_from_slice(self.take(8, item)?);
@@ -111,6 +114,16 @@ impl<'a> Reader<'a> {
 
     #[inline(always)]
     pub(crate) fn number(&mut self, item: &'static str) -> Result<u64, CodecError> {
+        if let [byte @ ..0x80, rest @ ..] = self.rest {
+            self.rest = rest;
+            return Ok(u64::from(*byte));
+        }
+        self.long_number(item)
+    }
+
+    /// Not inlined: a copy for every field would push the decoders out of the instruction cache.
+    #[inline(never)]
+    fn long_number(&mut self, item: &'static str) -> Result<u64, CodecError> {
         let mut number = 0;
         for position in 0..10 {
             let byte = self.byte(item)?;
@@ -129,6 +142,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads an item count, and checks that the remaining input can hold that many items.
+    #[inline(always)]
     pub(crate) fn count(
         &mut self,
         item: &'static str,
@@ -142,10 +156,12 @@ impl<'a> Reader<'a> {
         Ok(count as usize)
     }
 
+    #[inline(always)]
     pub(crate) fn actor(&mut self) -> Result<Actor, CodecError> {
         Ok(Actor { tag: self.fixed("an actor")?, serial: self.number("an actor's serial")? })
     }
 
+    #[inline(always)]
     pub(crate) fn dot(&mut self) -> Result<Dot, CodecError> {
         Ok(Dot { actor: self.actor()?, count: self.number("a count")? })
     }

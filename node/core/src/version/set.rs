@@ -23,6 +23,7 @@ use super::sibling::Sibling;
 use super::siblings::Siblings;
 use super::timeline::Timeline;
 use super::version_vector::Context;
+use crate::invariants;
 
 /// The Paxos state of a key.
 pub type Register = register::Register<SiblingSet>;
@@ -71,7 +72,7 @@ impl SiblingSet {
     /// Replaces the increments. Returns `None` if the context does not cover them all.
     pub fn with_increments(self, increments: Increments) -> Option<Self> {
         let covered = |run: IncrementRun<'_>| {
-            run.first.count > 0 && self.context.missing(run.first, run.last).is_empty()
+            run.first.count > 0 && self.context.covers_run(&run.first, run.last)
         };
         let valid = increments.runs().all(covered);
         valid.then_some(Self { increments, ..self })
@@ -225,6 +226,47 @@ impl SiblingSet {
 
     /// Merges `other` into this set, and returns whether anything changed.
     pub fn merge_in(&mut self, other: &SiblingSet) -> bool {
+        if invariants::are_checked() {
+            self.assert_merge_laws(other);
+        }
+        self.join(other)
+    }
+
+    fn assert_merge_laws(&self, other: &Self) {
+        // These checks take linear time, which a change to a large collection must not.
+        if self.stored_bytes() + other.stored_bytes() > 8 << 10 {
+            return;
+        }
+        let (mut merged, mut reversed) = (self.clone(), other.clone());
+        assert_eq!(
+            merged.join(other),
+            merged != *self,
+            "a merge misreports its effect: {self:?} {other:?}"
+        );
+        reversed.join(self);
+        assert_eq!(merged, reversed, "a merge depends on its order");
+        assert!(!reversed.join(other), "a merge is not idempotent: {self:?} {other:?}");
+        for part in [self, other].into_iter().filter(|part| part.incarnation == merged.incarnation)
+        {
+            assert!(merged.context.includes(&part.context), "a merge forgets writes of {part:?}");
+            let is_kept = |dot| merged.siblings.contains_key(dot);
+            let is_replaced = |dot| {
+                [self, other]
+                    .iter()
+                    .any(|one| one.incarnation == merged.incarnation && one.is_superseded(dot))
+            };
+            assert!(
+                part.siblings.keys().all(|dot| is_kept(dot) != is_replaced(dot)),
+                "a merge loses or revives a sibling: {self:?} {other:?}"
+            );
+        }
+        let Self { context, siblings, increments, .. } = merged;
+        let valid =
+            Self::from_parts(context, siblings).and_then(|set| set.with_increments(increments));
+        assert!(valid.is_some(), "a merge leaves a dot outside its context: {self:?} {other:?}");
+    }
+
+    fn join(&mut self, other: &Self) -> bool {
         if self.incarnation != other.incarnation {
             let newer = other.incarnation > self.incarnation;
             if newer {

@@ -124,7 +124,13 @@ impl<K, V, S: Summary<K, V>> SortedMap<K, V, S> {
 impl<K: Ord, V, S> SortedMap<K, V, S> {
     #[inline]
     pub fn get(&self, key: &K) -> Option<&V> {
-        self.floor(key).filter(|(found, _)| *found == key).map(|(_, value)| value)
+        match &self.0 {
+            // Most maps have an entry for each replica at most, and equality is cheaper than order.
+            Node::Leaf(entries) if entries.len() <= 4 => {
+                entries.iter().find(|(found, _)| found == key).map(|(_, value)| value)
+            }
+            _ => self.floor(key).filter(|(found, _)| *found == key).map(|(_, value)| value),
+        }
     }
 
     #[inline]
@@ -261,7 +267,15 @@ impl<K, V, S> Default for SortedMap<K, V, S> {
 
 /// Among entries with the same key, the last one wins.
 impl<K: Ord + Clone, V: Clone, S: Clone> From<Vec<(K, V)>> for SortedMap<K, V, S> {
-    fn from(mut entries: Vec<(K, V)>) -> Self {
+    #[inline]
+    fn from(entries: Vec<(K, V)>) -> Self {
+        if entries.len() <= 1 { Self(Node::Leaf(entries)) } else { Self::sort(entries) }
+    }
+}
+
+impl<K: Ord + Clone, V: Clone, S: Clone> SortedMap<K, V, S> {
+    #[inline(never)]
+    fn sort(mut entries: Vec<(K, V)>) -> Self {
         if !entries.is_sorted_by(|a, b| a.0 < b.0) {
             entries.sort_by(|a, b| a.0.cmp(&b.0));
             entries.dedup_by(|later, kept| {

@@ -144,11 +144,13 @@ impl Timeline {
         self.atomic_from_ms = self.atomic_from_ms.max(other.atomic_from_ms);
         self.ttls.retain(|dot| !is_superseded(dot));
         let changed = before != (self.last_expiry, self.atomic_from_ms, self.ttls.len());
+        let changed = changed | self.lanes.join(&other.lanes, LaneTimes::join);
+        if other.ttls.is_empty() {
+            return changed;
+        }
         let mut ttls = other.ttls.clone();
         ttls.retain(|dot| !is_superseded(dot));
-        changed
-            | self.lanes.join(&other.lanes, LaneTimes::join)
-            | self.ttls.join(&ttls, TtlDetails::join)
+        changed | self.ttls.join(&ttls, TtlDetails::join)
     }
 
     /// Drops the entries of an actor whose writes were all superseded.

@@ -37,14 +37,16 @@ impl Context {
             || self.run_at(dot).is_some_and(|(_, last)| dot.count <= last)
     }
 
+    /// Whether the dots from `first` to count `last` are all covered.
+    pub(super) fn covers_run(&self, first: &Dot, last: u64) -> bool {
+        last <= self.contiguous(&first.actor)
+            || self.run_at(first).is_some_and(|(_, end)| last <= end)
+    }
+
     /// Whether every dot of `other` is in this set too.
     pub fn includes(&self, other: &Context) -> bool {
-        let covers_run = |first: &Dot, last: u64| {
-            last <= self.contiguous(&first.actor)
-                || self.run_at(first).is_some_and(|(_, end)| last <= end)
-        };
         other.vector.beyond(&self.vector).all(|(actor, &count)| self.contiguous(actor) >= count)
-            && other.cloud.beyond(&self.cloud).all(|(first, &last)| covers_run(first, last))
+            && other.cloud.beyond(&self.cloud).all(|(first, &last)| self.covers_run(first, last))
     }
 
     /// Returns the count up to which all dots of `actor` are covered, or 0 if its first dot is not.

@@ -24,6 +24,7 @@ use crate::version::set::SiblingSet;
 use crate::version::sorted::MapBuilder;
 use crate::version::timeline::{TIMELINE_VERSION, Timeline};
 use crate::version::version_vector::Context;
+use smallvec::SmallVec;
 
 pub const TABLE_VERSION: u8 = 3;
 
@@ -36,29 +37,32 @@ const ROW_MIN_BYTES: usize = 12;
 const SIBLING_MIN_BYTES: usize = 11;
 const RUN_MIN_BYTES: usize = 4;
 
+pub(crate) type Actors = SmallVec<[Actor; 6]>;
+
 /// Appends a context, and returns its actor table.
-pub(crate) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Vec<Actor> {
-    let after_gaps = context.runs().map(|(first, _)| (first.actor, 0));
-    let mut rows = Vec::from_iter(context.vector().chain(after_gaps));
-    // The sort is stable, so an actor's entry of the version vector is the one that stays.
-    rows.sort_by_key(|(actor, _)| *actor);
-    rows.dedup_by_key(|(actor, _)| *actor);
-    put_number(out, rows.len() as u64);
-    let mut cloud = context.runs().peekable();
-    for &(actor, mut end) in &rows {
-        let runs =
-            Vec::from_iter(std::iter::from_fn(|| cloud.next_if(|(first, _)| first.actor == actor)));
+pub(crate) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Actors {
+    let mut actors: Actors = context.vector.keys().copied().collect();
+    if !context.cloud.is_empty() {
+        actors.extend(context.cloud.keys().map(|first| first.actor));
+        actors.sort();
+        actors.dedup();
+    }
+    put_number(out, actors.len() as u64);
+    let (mut vector, mut cloud) = (context.vector.iter().peekable(), context.cloud.iter());
+    for actor in &actors {
+        let mut end = vector.next_if(|(other, _)| *other == actor).map_or(0, |(_, end)| *end);
+        let runs = cloud.clone().take_while(|(first, _)| first.actor == *actor).count();
         out.extend_from_slice(&actor.tag.to_be_bytes());
-        for number in [actor.lane().into(), actor.base().serial, end, runs.len() as u64] {
+        for number in [actor.lane().into(), actor.base().serial, end, runs as u64] {
             put_number(out, number);
         }
-        for (first, last) in runs {
+        for (first, &last) in cloud.by_ref().take(runs) {
             put_number(out, first.count - end - 1);
             put_number(out, last - first.count);
             end = last;
         }
     }
-    rows.into_iter().map(|(actor, _)| actor).collect()
+    actors
 }
 
 /// Appends the part of a sibling set that follows the version byte.
@@ -166,9 +170,11 @@ pub(crate) fn has_entries(mut reader: Reader<'_>, min: u64) -> Result<bool, Code
 }
 
 /// Reads a context, and returns it with its actor table.
-pub(crate) fn read_rows(reader: &mut Reader<'_>) -> Result<(Context, Vec<Actor>), CodecError> {
-    let (mut vector, mut cloud, mut actors) = (Vec::new(), Vec::new(), Vec::new());
-    for _ in 0..reader.count("the table of actors", ROW_MIN_BYTES)? {
+pub(crate) fn read_rows(reader: &mut Reader<'_>) -> Result<(Context, Actors), CodecError> {
+    let count = reader.count("the table of actors", ROW_MIN_BYTES)?;
+    // A merge often adds a row.
+    let (mut vector, mut cloud, mut actors) = (bounded_vec(count + 1), Vec::new(), Actors::new());
+    for _ in 0..count {
         let tag = reader.fixed("an actor")?;
         let lane = u16::try_from(reader.number("a lane")?).ok();
         let base = Actor { tag, serial: reader.number("an actor's serial")? };
