@@ -254,7 +254,7 @@ workers:
   # Queueing delay at which a worker sheds load. If all its work waits longer than this for 100 ms,
   # new client requests get 503 overloaded until it catches up.
   late_max: 300ms
-  # Whether to migrate active HTTP connections to as few workers as possible under light load, which
+  # Whether to migrate busy connections to as few workers as possible under light load, which
   # saves CPU time.
   pack: true
 

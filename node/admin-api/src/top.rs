@@ -90,6 +90,8 @@ pub struct SlowRequest {
     pub client: Option<String>,
     pub duration_ms: f64,
     pub spent: TimeSpent,
+    /// How many logged requests it stands for: those with the same node, command and key.
+    pub count: u64,
 }
 
 /// The parts of a request's duration.
@@ -204,11 +206,26 @@ impl Top {
                 .cmp(&(b.ago_ms / 60_000))
                 .then(b.duration_ms.total_cmp(&a.duration_ms))
         });
+        self.slow_requests = without_repeats(self.slow_requests);
         self.hot_keys.truncate(limit);
         self.large_keys.truncate(limit);
         self.slow_requests.truncate(limit);
         self
     }
+}
+
+/// Keeps the first of similar requests, so that one hot key does not fill the list.
+fn without_repeats(requests: Vec<SlowRequest>) -> Vec<SlowRequest> {
+    let (mut kept, mut indexes) = (Vec::<SlowRequest>::new(), BTreeMap::new());
+    for request in requests {
+        let id = (request.node, request.api.clone(), request.command.clone(), request.name.clone());
+        let index = *indexes.entry(id).or_insert(kept.len());
+        match kept.get_mut(index) {
+            Some(first) => first.count = first.count.saturating_add(request.count),
+            None => kept.push(request),
+        }
+    }
+    kept
 }
 
 fn nodes(members: &[MemberReport]) -> Vec<TopNode> {

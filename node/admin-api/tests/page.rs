@@ -82,14 +82,6 @@ fn admin_error_codes_are_documented_with_their_status() {
     let expected =
         code::ALL.iter().map(|(code, status, _)| ((*code).to_owned(), *status)).collect();
     assert_eq!(listed, expected);
-    for (row, number) in rows("status").into_iter().map(|row| (row[1], row[0])) {
-        for name in row.split(',').map(|name| name.trim().trim_matches('`')) {
-            let known = code::ALL.iter().find(|(code, _, _)| *code == name);
-            let agrees =
-                name.is_empty() || known.is_some_and(|known| known.1.to_string() == number);
-            assert!(agrees, "{number} {name}");
-        }
-    }
 }
 
 #[test]

@@ -59,7 +59,7 @@ fn render(top: &Top) -> String {
     });
     let (nodes, slow) = (top.nodes.iter().map(node_row), top.slow_requests.iter().map(request_row));
     let node_titles = ["NODE", "MACHINE", "ROUND TRIP", "REQUESTS/MIN", "STATE"];
-    let slow_titles = ["AGO", "NODE", "REQUEST", "BUCKET", "KEY", "TOOK", "SPENT ON"];
+    let slow_titles = ["AGO", "NODE", "REQUEST", "BUCKET", "KEY", "COUNT", "SLOWEST", "SPENT ON"];
     [
         section("Nodes", &node_titles, &[2, 3], nodes.collect()),
         section(
@@ -69,7 +69,7 @@ fn render(top: &Top) -> String {
             hot.collect(),
         ),
         section("Largest keys, from 4 KiB", &["BUCKET", "KEY", "SIZE"], &[2], large.collect()),
-        section("Slow requests", &slow_titles, &[0, 5], slow.collect()),
+        section("Slow requests", &slow_titles, &[0, 5, 6], slow.collect()),
     ]
     .join("\n\n")
 }
@@ -104,6 +104,7 @@ fn request_row(request: &SlowRequest) -> Vec<String> {
         format!("{} {}", request.api, request.command),
         bucket,
         key,
+        grouped(request.count),
         format!("{:.1} ms", request.duration_ms),
         request.spent.to_string(),
     ]

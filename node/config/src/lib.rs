@@ -537,7 +537,7 @@ pub struct WorkersConfig {
     /// Queueing delay at which a worker sheds load. If all its work waits longer than this for 100
     /// ms, new client requests get 503 `overloaded` until it catches up.
     pub late_max: Duration,
-    /// Whether to migrate active HTTP connections to as few workers as possible under light load,
+    /// Whether to migrate busy connections to as few workers as possible under light load,
     /// which saves CPU time.
     pub pack: bool,
 }

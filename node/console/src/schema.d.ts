@@ -221,6 +221,7 @@ export interface SlowRequest extends KeyName {
   api: string;
   command: string;
   client?: string;
+  count: number;
   durationMs: number;
   spent: { queueMs: number; leaseMs: number; diskMs: number; peerMs: number; otherMs: number; peer?: string };
 }

@@ -38,6 +38,7 @@ function requestRow(cluster, request) {
     nameOf(cluster, request.node),
     h("span", { title: request.client }, request.api === "http" && "HTTP ", request.command),
     keyCell(request),
+    count(request.count),
     millis(request.durationMs),
     parts.map(([name, ms], index) => h(index > 0 ? "span.since.muted" : "span", {}, `${name}: ${millis(ms)}`)),
   ];
@@ -62,7 +63,7 @@ function lists(cluster, { nodes, hotKeys, largeKeys, slowRequests }) {
       list("Hottest keys", "By sampling", ["Key.data", "Requests/min.num", "Share.num"], hot, "No key that you may read stands out."),
       list("Largest keys", "Of those used or scrubbed since the start", ["Key.data", "Size.num"], large, "No key that you may read was found to exceed 4 KiB."),
     ),
-    list("Slow requests", "The slowest of the latest", ["Ago.num.wide", "Node.wide", "Request", "Key.data", "Took.num", "Spent on"], slow, "No request has been slow."),
+    list("Slow requests", "The last minute comes first", ["Ago.num.wide", "Node.wide", "Request", "Key.data", "Count.num.wide", "Slowest.num", "Spent on"], slow, "No request has been slow."),
   ];
 }
 

@@ -59,7 +59,7 @@ pub use survey::survey;
 pub use worker::latency::Latencies;
 pub use worker::metrics::Metrics;
 pub use worker::script_cache::ScriptCache;
-pub use worker::{SerialState, Worker};
+pub use worker::{SerialState, Worker, WorkerState};
 pub use write::commands::exceeds_frame_size;
 
 pub use crate::peer::ScriptRequest;

@@ -14,6 +14,7 @@ pub(super) mod shared_reads;
 pub(super) mod silence;
 
 use std::cell::RefCell;
+use std::ops::Deref;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -53,9 +54,25 @@ use silence::SilentPeers;
 /// The delay before retrying a node that has an outdated cluster document.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// The coordinator of one worker thread.
+/// The coordinator of one worker thread. Every frame and queue holds a clone.
 #[derive(Clone)]
-pub struct Worker {
+pub struct Worker(Rc<WorkerState>);
+
+impl From<WorkerState> for Worker {
+    fn from(state: WorkerState) -> Self {
+        Self(Rc::new(state))
+    }
+}
+
+impl Deref for Worker {
+    type Target = WorkerState;
+
+    fn deref(&self) -> &WorkerState {
+        &self.0
+    }
+}
+
+pub struct WorkerState {
     pub replica: Arc<Replica>,
     /// Cluster document and member list.
     pub views: Arc<SharedView>,

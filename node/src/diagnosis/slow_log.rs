@@ -10,6 +10,9 @@ use tokio::time::Instant;
 use super::waits::Waits;
 use crate::config::SlowLogConfig;
 
+const OUTLIERS_MAX: usize = 16;
+const OUTLIER_LIFETIME: Duration = Duration::from_secs(60);
+
 #[derive(Debug)]
 pub struct SlowLog {
     pub config: SlowLogConfig,
@@ -20,6 +23,8 @@ pub struct SlowLog {
 struct State {
     /// Newest first, each with its number.
     entries: VecDeque<(u64, SlowEntry)>,
+    /// The slowest of the entries that were pushed out, which under load takes only a moment.
+    outliers: Vec<SlowEntry>,
     total: u64,
 }
 
@@ -73,10 +78,27 @@ impl SlowLog {
         // A command with a longer key is invalid, but can still be slow.
         entry.key.truncate(kvasir_core::limits::KEY_MAX_BYTES);
         entry.key.shrink_to_fit();
-        let State { entries, total } = &mut *self.lock();
-        entries.push_front((*total, entry));
-        entries.truncate(self.config.entries as usize);
+        let (State { entries, outliers, total }, now) = (&mut *self.lock(), entry.began);
+        if self.config.entries > 0 {
+            entries.push_front((*total, entry));
+        }
         *total += 1;
+        if entries.len() > self.config.entries as usize
+            && let Some((_, oldest)) = entries.pop_back()
+        {
+            let since = now.checked_sub(OUTLIER_LIFETIME);
+            outliers.retain(|outlier| Some(outlier.began) >= since);
+            outliers.insert(
+                outliers.partition_point(|outlier| outlier.duration >= oldest.duration),
+                oldest,
+            );
+            outliers.truncate(OUTLIERS_MAX);
+        }
+    }
+
+    pub fn entries_and_outliers(&self) -> Vec<SlowEntry> {
+        let State { entries, outliers, .. } = &*self.lock();
+        entries.iter().map(|(_, entry)| entry).chain(outliers).cloned().collect()
     }
 
     /// Returns the entries with their numbers, newest first.
@@ -90,6 +112,8 @@ impl SlowLog {
     }
 
     pub fn remove(&self, is_selected: impl Fn(&SlowEntry) -> bool) {
-        self.lock().entries.retain(|(_, entry)| !is_selected(entry));
+        let State { entries, outliers, .. } = &mut *self.lock();
+        entries.retain(|(_, entry)| !is_selected(entry));
+        outliers.retain(|entry| !is_selected(entry));
     }
 }

@@ -8,6 +8,7 @@ pub mod admission;
 pub mod bounds;
 pub mod buckets;
 pub mod budget;
+pub mod connection_migration;
 pub mod drain;
 pub mod history;
 pub mod http;

@@ -33,6 +33,24 @@ pub struct BatchItem {
     pub operation: Operation,
 }
 
+impl BatchItem {
+    /// Returns a size that the encoding seldom exceeds.
+    pub(super) fn size_estimate(&self) -> usize {
+        let payload = match &self.operation {
+            Operation::Write(delta)
+            | Operation::WriteFallback(delta)
+            | Operation::Relay { delta, .. } => delta.set.len(),
+            Operation::Handoff(bytes)
+            | Operation::Accept(bytes)
+            | Operation::Query(bytes)
+            | Operation::Coordinate { request: bytes, .. }
+            | Operation::CoordinateBy { request: bytes, .. } => bytes.len(),
+            _ => 0,
+        };
+        self.key.as_bytes().len() + payload + 80
+    }
+}
+
 /// An operation on one key, described as an instruction to the receiver. The order of the variants
 /// is part of the wire format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -414,7 +414,8 @@ impl ListenerState {
         let guard = InFlightGuard::begin(self, load, frame.body.len());
         let read_only = request.is_read_only();
         let (outbox, from) = (outbox.clone(), hello.node);
-        tokio::task::spawn_local(async move {
+        // Boxed, since spawning copies a future several times.
+        tokio::task::spawn_local(Box::pin(async move {
             let respond = |reply| {
                 if !is_notice {
                     guard.shared.send_reply(&outbox, &header, generation, reply, read_only);
@@ -422,7 +423,7 @@ impl ListenerState {
             };
             respond(guard.shared.process(from, request, head, (&outbox, respond)).await);
             drop((guard, permit));
-        });
+        }));
     }
 
     /// Processes a request. For a batch, sends all reply parts but the last, which it returns.

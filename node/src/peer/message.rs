@@ -19,7 +19,7 @@ use kvasir_core::version::{Dot, Outranked, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::batch::{self, BatchItem, LeaseHolder, Operation};
-use super::body::{BodyError, check_length, decode, encode};
+use super::body::{BodyError, check_length, decode, encode, encode_with_capacity};
 use super::frame::Class;
 use super::inspection::Inspection;
 use super::pubsub::{PubSubReply, PubSubRequest};
@@ -339,7 +339,13 @@ impl Request {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        encode(self)
+        match self {
+            // Sizing a batch exactly would cost half as much as encoding it.
+            Self::Batch(items) => {
+                encode_with_capacity(self, items.iter().map(BatchItem::size_estimate).sum())
+            }
+            _ => encode(self),
+        }
     }
 
     /// Decodes a frame body and checks its length limits.

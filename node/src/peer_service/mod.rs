@@ -26,8 +26,8 @@ use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
 use crate::cluster::ControlHandle;
-use crate::coordinator::Worker;
 use crate::coordinator::route::wire::ForwardedResponse;
+use crate::coordinator::{Worker, WorkerState};
 use crate::edge::http::stats::HttpStats;
 use crate::peer::{
     BatchItem, Delta, Hello, Inspection, Operation, PeerHandler, Refusal, Replies, Reply, Request,
@@ -196,7 +196,7 @@ impl PeerService {
         epoch: u64,
         selection: &UsageQuery,
     ) -> Result<Reply, Refusal> {
-        let Worker { views, replica, hint_store, .. } = &*self.worker;
+        let WorkerState { views, replica, hint_store, .. } = &**self.worker;
         if views.load().epoch() < epoch {
             self.control.pull(from, epoch);
         }

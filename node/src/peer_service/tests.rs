@@ -13,9 +13,9 @@ use kvasir_storage::{MemoryDisk, NoObserver, Observer, Store, StoreOptions, Tabl
 use tokio::task::LocalSet;
 
 use super::*;
-use crate::coordinator::SerialState;
 use crate::coordinator::route::wire::ForwardedRequest;
 use crate::coordinator::{Coordinator, DeleteRequest, GetRequest, KeyRequest, PutRequest};
+use crate::coordinator::{SerialState, WorkerState};
 use crate::diagnosis::hot_keys::KeySampler;
 use crate::peer::memory_net::MemoryNet;
 use crate::peer::{Class, Delta, LocalHello, Operation, PeerStats, Peers, PoolLimits, WriteAck};
@@ -103,7 +103,7 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> PeerServi
     let net = net.host(&format!("n{number}"));
     let me = LocalHello::new(Hello::blank(id(number), 1, 1));
     let peers = Peers::new(net, me, PoolLimits::default(), Arc::new(PeerStats::default()), 1);
-    let worker = Rc::new(Worker {
+    let worker = Rc::new(Worker::from(WorkerState {
         replica: Arc::clone(&replica),
         views: Arc::new(SharedView::new(view)),
         hint_store: Arc::new(hint_store),
@@ -123,7 +123,7 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> PeerServi
         value_max_bytes: 1_000,
         collection_max_bytes: 1_000,
         watches: Arc::default(),
-    });
+    }));
     PeerService {
         worker,
         pubsub: Arc::new(Hub::new(

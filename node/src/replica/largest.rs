@@ -68,9 +68,9 @@ impl LargestRecords {
                     return;
                 }
             }
-            (Some(_), None) => drop(records.remove(key)),
+            (Some(_), None) => _ = records.remove(key),
             (None, Some(new)) if new.0 > self.floor.load(Relaxed) => {
-                drop(records.insert(detached(key), entry(new)))
+                records.insert(detached(key), entry(new));
             }
             (None, _) => return,
         }

@@ -40,11 +40,10 @@ use crate::cluster::IdentityError;
 use crate::config::Config;
 use crate::edge::admin::node::inspect;
 use crate::edge::bounds::{self, READER_THREADS};
-use crate::edge::http::connection_migration::ConnectionMigration;
 use crate::faults::Faults;
 use crate::shared::NodeContext;
 use crate::tls::Tls;
-use crate::world::{BoxedStream, World};
+use crate::world::World;
 use dns::DnsCache;
 use net::{SystemClock, TcpNet};
 use node::{ControlParts, StartError, Worker};
@@ -228,7 +227,7 @@ fn open_in_background(
 /// Starts a worker and waits until its ports are open, so that a port in use fails the start.
 fn spawn_worker(
     number: usize,
-    migration: Option<ConnectionMigration<BoxedStream>>,
+    migration: Option<packing::Migrations>,
     shared: Arc<NodeContext>,
     world: impl Fn(u64) -> World + Send + 'static,
 ) -> Result<thread::JoinHandle<()>, StartError> {
@@ -245,7 +244,7 @@ fn spawn_worker(
             match Worker::bind(&shared, world(1 + number as u64)) {
                 Ok(worker) => {
                     let _ = ready.send(Ok(()));
-                    worker.with_migration(migration).run().await;
+                    worker.with_migration(migration.unwrap_or_default()).run().await;
                 }
                 Err(error) => {
                     let _ = ready.send(Err(error));

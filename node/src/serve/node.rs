@@ -40,7 +40,6 @@ use crate::edge::admin::node::{inspect, report};
 use crate::edge::bounds::{self, TooFewFiles};
 use crate::edge::drain::Drain;
 use crate::edge::http::api::Api;
-use crate::edge::http::connection_migration::ConnectionMigration;
 use crate::edge::http::gateway::{self, Gateway};
 use crate::edge::http::server::Server;
 use crate::edge::http::stats::HttpStats;
@@ -61,7 +60,7 @@ use crate::replica::{
 use crate::shared::NodeContext;
 use crate::small_files::SmallFiles;
 use crate::tls::{self, TlsError};
-use crate::world::{BoxedStream, World};
+use crate::world::World;
 
 /// State that only the control thread needs.
 pub struct ControlParts {
@@ -408,7 +407,7 @@ pub struct Worker {
     http: Box<dyn crate::world::Listener>,
     redis: Option<Box<dyn crate::world::Listener>>,
     peer: Box<dyn crate::world::Listener>,
-    migration: Option<ConnectionMigration<BoxedStream>>,
+    migration: packing::Migrations,
     shared: Arc<NodeContext>,
     world: World,
 }
@@ -426,14 +425,11 @@ impl Worker {
         let peer = listen(&shared.config.peer.listen, tls::Port::Peers)?;
         let redis = shared.config.redis.listen.as_deref();
         let redis = redis.map(|address| listen(address, tls::Port::Redis)).transpose()?;
-        Ok(Self { http, redis, peer, migration: None, shared: shared.clone(), world })
+        Ok(Self { http, redis, peer, migration: Default::default(), shared: shared.clone(), world })
     }
 
     /// Enables connection migration between workers. The worker must then have its own thread.
-    pub(super) fn with_migration(
-        self,
-        migration: Option<ConnectionMigration<BoxedStream>>,
-    ) -> Self {
+    pub(super) fn with_migration(self, migration: packing::Migrations) -> Self {
         Self { migration, ..self }
     }
 
@@ -472,20 +468,21 @@ impl Worker {
             shared.gateway.take_inbox().map(|jobs| gateway::serve(jobs, api.clone()));
         tasks.extend(gateway_task.map(tokio::task::spawn_local));
         let drain = Drain::spawn(shared.drain.clone(), shared.views.clone());
+        let report_load = migration.load_reporter();
         let redis = redis.map(|listener| {
             let access = shared.access.for_listener(ClientPort::Redis, &listener.address());
             let port = redis_port(&shared, (&api, lua, peers), access, &listener.address());
             let server = redis::server::Server::new(port, bounds::redis(&config));
-            tokio::task::spawn_local(server.run(ListenerAdapter(listener), drain.clone(), grace))
+            let listener = ListenerAdapter(listener);
+            tokio::task::spawn_local(server.run(listener, migration.redis, drain.clone(), grace))
         });
-        let migrator = migration.as_ref().map(|migration| migration.migrator.clone());
-        let report_load =
-            move |lag| migrator.iter().for_each(|to| to.report(packing::thread_cpu_time(), lag));
+
         let lag_sampler = tokio::task::spawn_local(async move { pressure.run(report_load).await });
         let server = Rc::new(Server::new(api, limits, stats, wall_ms));
         // Spawn the server so that it is polled only when a client connects. Awaited inline, it
         // would be polled whenever any task of the worker has work.
-        let serving = server.run_with_migration(ListenerAdapter(http), migration, drain, grace);
+        let serving =
+            server.run_with_migration(ListenerAdapter(http), migration.http, drain, grace);
         let serving = tokio::task::spawn_local(serving);
         if let Err(ended) = serving.await
             && let Ok(panic) = ended.try_into_panic()
@@ -565,7 +562,7 @@ fn new_coordinator(
     interpreter: Rc<LuaEngine>,
     pressure: &Pressure,
 ) -> coordinator::Worker {
-    coordinator::Worker {
+    coordinator::Worker::from(coordinator::WorkerState {
         replica: shared.replica.clone(),
         hint_store: shared.hint_store.clone(),
         views: shared.views.clone(),
@@ -588,5 +585,5 @@ fn new_coordinator(
             let control = shared.control.clone();
             Rc::new(move |peer, epoch| control.pull(peer, epoch))
         },
-    }
+    })
 }

@@ -6,23 +6,46 @@ use std::time::Duration;
 
 use crate::config::Config;
 use crate::edge::bounds;
-use crate::edge::http::connection_migration::{self, ConnectionMigration, Detached};
+use crate::edge::connection_migration::{ConnectionMigration, Detached};
+use crate::edge::http::limits::migration_slots;
+use crate::edge::redis::migration::ParkedSession;
 use crate::socket::Socket;
 use crate::tls::AcceptedStream;
 use crate::world::BoxedStream;
 
+/// A worker's means to exchange the connections of each client port.
+#[derive(Default)]
+pub struct Migrations {
+    pub http: Option<ConnectionMigration<BoxedStream>>,
+    pub redis: Option<ConnectionMigration<BoxedStream, ParkedSession>>,
+}
+
+impl Migrations {
+    /// Returns a function that reports the calling worker's load, given its event loop lag.
+    pub fn load_reporter(&self) -> impl Fn(Duration) + use<> {
+        let http = self.http.as_ref().map(|migration| migration.migrator.clone());
+        let redis = self.redis.as_ref().map(|migration| migration.migrator.clone());
+        move |lag| {
+            if let (Some(http), Some(redis)) = (&http, &redis) {
+                let cpu_time = thread_cpu_time();
+                http.report(cpu_time, lag);
+                redis.report(cpu_time, lag);
+            }
+        }
+    }
+}
+
 /// Returns one migration handle per worker, or none if connections never migrate.
-pub fn migrations(config: &Config, workers: usize) -> Vec<ConnectionMigration<BoxedStream>> {
+pub fn migrations(config: &Config, workers: usize) -> Vec<Migrations> {
     if !config.workers.pack || workers == 1 {
         return Vec::new();
     }
-    let slots = connection_migration::migration_slots(
-        &bounds::http(config),
-        config.http.requests_max as usize,
-    );
+    let slots = migration_slots(&bounds::http(config), config.http.requests_max as usize);
+    let http = ConnectionMigration::for_workers(workers, slots, detach).into_iter().map(Some);
+    let redis = ConnectionMigration::for_workers(workers, slots, detach).into_iter().map(Some);
     // Reverse the order, so that the first worker, which also runs the background tasks, is the
     // last to receive connections.
-    ConnectionMigration::for_workers(workers, slots, detach).into_iter().rev().collect()
+    http.zip(redis).map(|(http, redis)| Migrations { http, redis }).rev().collect()
 }
 
 /// Detaches an accepted stream from its thread. Any other kind of stream is returned as the error.

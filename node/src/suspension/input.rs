@@ -55,6 +55,23 @@ impl InputAge {
         }
     }
 
+    /// For a connection from another worker. If a suspension fell into the handover, there is no
+    /// telling what has waited through it, so the socket counts as having been full.
+    pub fn resume(suspensions: Rc<Suspensions>, since: Instant) -> Self {
+        suspensions.observe();
+        let backlog = suspensions.longest_since(since).map(|suspension| Backlog {
+            suspension,
+            bytes: FULL_SOCKET_BYTES,
+            waited: Duration::ZERO,
+        });
+        Self { suspensions, socket: Socket::Unknown, since, backlog }
+    }
+
+    /// Whether no suspension is known that unread input can have waited through.
+    pub fn is_fresh(&self) -> bool {
+        self.suspensions.longest_since(self.since).is_none()
+    }
+
     /// Returns the earliest arrival of the bytes last read, for [`Suspensions::check`].
     pub fn since(&self) -> Instant {
         self.since

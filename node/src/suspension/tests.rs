@@ -100,3 +100,16 @@ async fn suspensions_in_quick_succession_add_up() {
         after_suspension(3 * SECOND, test).await;
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn suspension_during_a_handover_refuses_what_follows() {
+    let test = async |connection: &mut Connection| {
+        sleep(SECOND).await;
+        assert!(!connection.age.is_fresh());
+        connection.age = InputAge::resume(connection.suspensions.clone(), connection.age.since());
+        // A socket that is new to the event loop seems empty at first.
+        connection.wait(Duration::ZERO).await;
+        assert!(!connection.accepts(10).await);
+    };
+    after_suspension(6 * SECOND, test).await;
+}

@@ -6,9 +6,11 @@ use std::rc::Rc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use hyper::Method;
-use kvasir_tests::load::HttpClient;
 use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::load::resp::Reply;
+use kvasir_tests::load::{HttpClient, RedisClient, TcpDial};
 use kvasir_tests::process::secured::{TlsDialer, new_ca};
 use kvasir_tests::process::{Cluster, TIMEOUT, run};
 use tokio::task::JoinSet;
@@ -136,6 +138,59 @@ fn packing_does_not_prevent_a_clean_shutdown() {
         cluster.signal(0, "TERM");
         let ended = tokio::time::timeout(TIMEOUT, tasks.join_all()).await;
         assert!(ended.is_ok(), "clients are still served: {}", cluster.log(0));
+        assert_eq!(cluster.wait(0), Some(0), "{}", cluster.log(0));
+        assert!(cluster.log(0).contains("stopped cleanly"), "{}", cluster.log(0));
+    });
+}
+
+/// Counts in a database of its own until the node stops, with a transaction that spans several
+/// requests, and pauses while `is_running` is false.
+async fn count_over_redis(
+    server: String,
+    database: usize,
+    is_running: Rc<Cell<bool>>,
+) -> Option<()> {
+    let client = RedisClient::new(Rc::new(TcpDial), TIMEOUT);
+    let send = async |line: &str| {
+        sleep(Duration::from_millis(10)).await;
+        let command = line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+        client.send(&server, &[command]).await.ok()?.pop()
+    };
+    send(&format!("SELECT {database}")).await?;
+    for count in 1.. {
+        while !is_running.get() {
+            sleep(Duration::from_millis(10)).await;
+        }
+        for line in ["PING", "PING", "PING", "PING", "MULTI", "INCR count"] {
+            send(line).await?;
+        }
+        let reply = send("EXEC").await?;
+        assert_eq!(reply, Reply::Array(vec![Reply::Number(count)]));
+    }
+    None
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn packing_migrates_redis_sessions_and_returns_them() {
+    run(async {
+        let mut cluster = Cluster::formed_for_redis(1, 1, &["workers.count=4"]).await;
+        let (is_running, mut tasks) = (Rc::new(Cell::new(true)), JoinSet::new());
+        for database in 0..16 {
+            tasks.spawn_local(count_over_redis(
+                cluster.redis_servers().remove(0),
+                database,
+                is_running.clone(),
+            ));
+        }
+        for is_busy in [true, false, true] {
+            is_running.set(is_busy);
+            wait_for_packed(&cluster, |packed| if is_busy { packed >= 4.0 } else { packed == 0.0 })
+                .await;
+            sleep(Duration::from_millis(300)).await;
+        }
+        assert!(tasks.try_join_next().is_none(), "a client has failed");
+        cluster.signal(0, "TERM");
         assert_eq!(cluster.wait(0), Some(0), "{}", cluster.log(0));
         assert!(cluster.log(0).contains("stopped cleanly"), "{}", cluster.log(0));
     });

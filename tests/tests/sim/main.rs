@@ -23,6 +23,7 @@ mod cut_off;
 mod database;
 mod datacenters;
 mod deadlines;
+mod diagnosis;
 mod disks;
 mod documents;
 mod expiry;

@@ -161,6 +161,7 @@ const NODE: &[ImportRule] = &[
     ("edge/access", &["remote", "config"]),
     ("edge/admission", &["backpressure", "coordinator"]),
     ("edge/stats", &["diagnosis"]),
+    ("edge/connection_migration", &["remote"]),
     ("edge/budget", &[]),
     ("edge/drain", &["replica"]),
     ("edge/buckets", &["suspension", "coordinator"]),
@@ -168,6 +169,7 @@ const NODE: &[ImportRule] = &[
     (
         "edge/http",
         &[
+            "edge/connection_migration",
             "diagnosis",
             "world",
             "remote",
@@ -187,6 +189,7 @@ const NODE: &[ImportRule] = &[
     (
         "edge/redis",
         &[
+            "edge/connection_migration",
             "config",
             "diagnosis",
             "remote",

@@ -156,7 +156,7 @@ fn commit_options(
     deadline: Instant,
 ) -> Result<QuorumOptions, RequestError> {
     let options = plan.write_options(w, Some(false), None, deadline);
-    plan.write_tally(options.level)?;
+    plan.check_write_level(options.level)?;
     let level = match options.level {
         ConsistencyLevel::All | ConsistencyLevel::EachQuorum => options.level,
         ConsistencyLevel::Exactly(count) if count > plan.majority() => options.level,

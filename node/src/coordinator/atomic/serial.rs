@@ -1,7 +1,7 @@
 //! Serializes requests that depend on their key's current value. They queue at their coordinator,
 //! and run in batches under the key's lease.
 
-use std::pin::pin;
+use std::borrow::Cow;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -148,8 +148,9 @@ fn enqueue(
     if worker.serial.queues.push(id.clone(), waiter)? {
         // Use a separate task, so that the queue keeps running if this client disconnects.
         let drainer = QueueDrainer { worker: worker.clone(), id, ended: false };
-        let plan = plan.clone();
-        tokio::task::spawn_local(async move { waits::tracked(pin!(drainer.run(plan))).await });
+        // Boxed, since spawning copies a future several times.
+        let mut work = Box::pin(drainer.run(plan.clone()));
+        tokio::task::spawn_local(async move { waits::tracked(work.as_mut()).await });
     }
     Ok(())
 }
@@ -206,7 +207,7 @@ impl QueueDrainer {
                 }
                 true => Box::pin(early_read::acquire(worker, &plan, id.1, batch)).await,
                 false => (
-                    lease::acquire(worker, &plan, (id.1, is_atomic), batch).await,
+                    Box::pin(lease::acquire(worker, &plan, (id.1, is_atomic), batch)).await,
                     EarlyRead::default(),
                 ),
             };
@@ -263,8 +264,10 @@ async fn merge(
     let options = &plan.write_options(None, None, None, deadline);
     let before = update::read_before(worker, plan, options, (known, began)).await?;
     jobs.retain(Job::start);
-    let all: Vec<KeyCommand> =
-        jobs.iter().flat_map(|job| job.request.commands()).cloned().collect();
+    let all = match &jobs[..] {
+        [job] => Cow::Borrowed(job.request.commands()),
+        _ => jobs.iter().flat_map(|job| job.request.commands()).cloned().collect(),
+    };
     if all.is_empty() {
         return Ok(Vec::new());
     }

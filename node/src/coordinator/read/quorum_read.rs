@@ -151,9 +151,19 @@ impl<'a> ReadBatch<'a> {
             Err(stop) => return done(index, Err(Unfinished::Stopped(stop))),
         };
         let (records, replies, source, offer, reads_disk) = Default::default();
-        self.keys.resize_with(index + 1, || None);
-        self.keys[index] =
-            Some(KeyRead { index, plan, quorum, records, replies, source, offer, reads_disk });
+        while self.keys.len() < index {
+            self.keys.push(None);
+        }
+        self.keys.push(Some(KeyRead {
+            index,
+            plan,
+            quorum,
+            records,
+            replies,
+            source,
+            offer,
+            reads_disk,
+        }));
         self.pending += 1;
         self.advance(index, done, KeyRead::start);
     }

@@ -80,10 +80,15 @@ impl Latencies {
     pub(crate) fn readers(&self, placement: &Placement, now: Instant) -> Nodes {
         let (now_ms, mut reads) = (self.millis(now), self.reads.borrow_mut());
         sorted(placement.readers(), |owner| {
-            let speed =
-                (owner.node != placement.view.me).then(|| reads.latency_class(owner.node, now_ms));
+            let speed = match owner.node == placement.view.me {
+                true => 0,
+                false => 1 + u64::from(reads.latency_class(owner.node, now_ms)),
+            };
             let needs_repair = owner.moving || !owner.coordinates;
-            (needs_repair, owner.remote, owner.health, self.silent.contains(owner.node), speed)
+            let is_silent = self.silent.contains(owner.node);
+            // One integer compares much faster than a tuple.
+            let flags = [needs_repair.into(), owner.remote.into(), owner.health, is_silent.into()];
+            u64::from(u32::from_be_bytes(flags)) << 32 | speed
         })
     }
 

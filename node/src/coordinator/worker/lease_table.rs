@@ -7,11 +7,12 @@
 //! A lease only keeps coordinators from colliding (`lease`). No guarantee of an atomic operation
 //! depends on it, so it is kept in memory and may be revoked.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use foldhash::HashMap;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 

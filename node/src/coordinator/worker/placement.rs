@@ -163,6 +163,11 @@ impl Placement {
         self.template(level, false, |template| template.tally.clone())
     }
 
+    /// Fails if no write can reach this level.
+    pub(crate) fn check_write_level(&self, level: ConsistencyLevel) -> Result<(), LevelError> {
+        self.template(level, false, |_| ())
+    }
+
     pub(crate) fn read_tally(&self, level: ConsistencyLevel) -> Result<QuorumTally, LevelError> {
         self.template(level, true, |template| template.tally.clone())
     }

@@ -1,11 +1,12 @@
 //! Per-key request queues. A node runs one batch per key at a time, whichever workers received the
 //! requests. Requests that arrive meanwhile form the next batch.
 
+use std::collections::VecDeque;
 use std::collections::hash_map::Entry;
-use std::collections::{HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use foldhash::HashMap;
 use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_storage::TableKey;
 use tokio::sync::oneshot;

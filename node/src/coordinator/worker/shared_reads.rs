@@ -5,10 +5,10 @@
 //! of fetching another copy.
 
 use std::cell::{Cell, RefCell};
-use std::collections::HashMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use kvasir_core::quorum::ConsistencyLevel;
 use tokio::sync::Semaphore;
 use tokio::time::timeout_at;

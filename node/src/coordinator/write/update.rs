@@ -45,7 +45,7 @@ pub(crate) async fn read_before(
     options: &QuorumOptions,
     (mut known, mut began): (Option<KnownDigest>, Instant),
 ) -> Result<KeyState, RequestError> {
-    plan.write_tally(options.level)?;
+    plan.check_write_level(options.level)?;
     loop {
         let state = read_with(worker, plan, &options.quorum(), known.take()).await?.state;
         build_index(worker, state.cached.as_ref(), &[]).await;

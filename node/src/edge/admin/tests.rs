@@ -239,7 +239,7 @@ impl AdminBackend for FakeBackend {
     }
 
     fn top(&self) -> LocalBoxFuture<'_, ApiResult<Vec<MemberReport>>> {
-        Box::pin(async { Ok(Vec::new()) })
+        Box::pin(async { Ok(vec![console::member_report()]) })
     }
 
     fn owners(

@@ -72,3 +72,14 @@ impl Default for HttpLimits {
         }
     }
 }
+
+/// Limit on migrated connections per host and port. Batches gain little from more.
+const MIGRATION_SLOTS_MAX: usize = 64;
+
+/// Returns how many migrated connections a host accepts. They may use at most a sixteenth of its
+/// `requests_max`, and a quarter of its memory budget if each transfers a value of maximum size.
+pub fn migration_slots(limits: &HttpLimits, requests_max: usize) -> usize {
+    let bytes = (limits.bodies_max_bytes as u64).min(limits.answers_max_bytes);
+    let values = bytes / 4 / limits.value_max_bytes.max(1) as u64;
+    MIGRATION_SLOTS_MAX.min(requests_max / 16).min(usize::try_from(values).unwrap_or(usize::MAX))
+}

@@ -2,7 +2,7 @@
 //!
 //! - [`framing`] admits only well-framed requests.
 //! - [`server`] runs the connections of a listener over any byte stream. [`connection`] handles
-//!   one, and [`connection_migration`] moves it between workers.
+//!   one, and [`super::connection_migration`] moves it between workers.
 //! - [`api`] handles one request. The parsers ([`path`], [`query`], [`headers`], [`body`]) turn it
 //!   into the plain structs of [`crate::coordinator::request`], and the writers ([`get`],
 //!   [`mod@write`], [`list`], [`batch`]) turn outcomes into responses.
@@ -20,7 +20,6 @@ pub mod buckets;
 pub mod clear;
 mod conditions;
 pub mod connection;
-pub mod connection_migration;
 pub mod content;
 pub mod cors;
 pub mod framing;

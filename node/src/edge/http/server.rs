@@ -1,7 +1,7 @@
 //! Accepts, serves and drains the connections of one listener.
 //!
 //! Each connection is a task on the worker that accepted it, which may migrate it to another
-//! ([`super::connection_migration`]). Draining stops accepting, lets requests in flight finish, and
+//! ([`crate::edge::connection_migration`]). Draining stops accepting, lets requests in flight finish, and
 //! closes whatever remains after a grace period. Idle connections are closed at once, except
 //! recently used ones: their client may be sending a request right now and would never learn its
 //! outcome. Such a request is still served, with `Connection: close`.
@@ -32,9 +32,6 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::connection::{ConnectionState, FAULT_TARGET, SilentClose, ValidatedStream};
-use super::connection_migration::{
-    ConnectionMigration, IdleConnection, MigratedConnection, Migrator,
-};
 use super::content::HttpResponse;
 use super::framing::FramingError;
 use super::limits::HttpLimits;
@@ -42,6 +39,10 @@ use super::open_connections::{MIN_IDLE_TIME, OpenConnections, TrackedConnection}
 use super::problem::{Code, Problem};
 use super::stats::HttpStats;
 use crate::edge::accept::Accept;
+use crate::edge::connection_migration::{
+    ConnectionMigration, IdleConnection, LIGHT_STREAK_MIN, MigratedConnection, Migrator,
+    next_migrated,
+};
 use crate::edge::drain::Drain;
 use crate::edge::stats::{GaugeGuard, Operation};
 use crate::remote::RemoteClient;
@@ -62,8 +63,6 @@ pub const REJECTIONS_MAX: usize = 256;
 /// block before the backlog counts as empty.
 const BACKLOG_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 const BACKLOG_ACCEPT_TIMEOUT: Duration = Duration::from_millis(10);
-/// After this many consecutive small requests, a connection is worth migrating.
-pub(super) const LIGHT_STREAK_MIN: u32 = 64;
 
 pub trait Handler: 'static {
     /// Handles one request on the thread that serves the connection.
@@ -233,7 +232,7 @@ impl<H: Handler> Server<H> {
         while let Some((idle, slot)) =
             self.drive_connection(validated, &mut drain, state, slot).await
             && let Some(migrator) = &migrator
-            && let Some(IdleConnection { stream, since }) =
+            && let Some(IdleConnection { stream, since, session: () }) =
                 migrator.migrate(idle, &state.remote, slot).await
         {
             state.light_streak.set(0);
@@ -252,7 +251,8 @@ impl<H: Handler> Server<H> {
         S: AsyncRead + AsyncWrite + Unpin + 'static,
     {
         let _migrated = GaugeGuard::by_one(&self.stats.migrated);
-        let (IdleConnection { stream, since }, remote, return_handle) = migrated.attach();
+        let (IdleConnection { stream, since, session: () }, remote, return_handle) =
+            migrated.attach();
         let state = self.new_state(remote);
         state.light_streak.set(LIGHT_STREAK_MIN);
         let validated = ValidatedStream::resume(stream, since, &self.limits, state.clone());
@@ -325,7 +325,7 @@ impl<H: Handler> Server<H> {
         };
         let (stream, may_be_sending) = connection.into_parts().io.into_inner().into_inner();
         if let Some((since, migration)) = migrating {
-            return Some((IdleConnection { stream, since }, migration));
+            return Some((IdleConnection { stream, since, session: () }, migration));
         }
         match state.silent_close.get() {
             Some(SilentClose::Idle) => self.stats.idle.fetch_add(1, Relaxed),
@@ -447,14 +447,6 @@ impl Drop for InFlight {
     fn drop(&mut self) {
         self.0.in_flight.set(self.0.in_flight.get() - 1);
     }
-}
-
-/// Returns the next connection migrated to this worker, or `None` if no more will arrive.
-async fn next_migrated<S>(
-    migration: &mut Option<ConnectionMigration<S>>,
-) -> Option<(MigratedConnection<S>, Migrator<S>)> {
-    let ConnectionMigration { migrator, incoming } = migration.as_mut()?;
-    Some((incoming.recv().await?, migrator.clone()))
 }
 
 fn log_panic(ended: Result<(), tokio::task::JoinError>) {

@@ -28,7 +28,7 @@ fn auth_required() -> RedisReply {
 pub struct ClientAuth {
     remote: Rc<RemoteClient>,
     /// The token from `AUTH`, formatted as an `Authorization` header value.
-    credential: Option<Vec<u8>>,
+    pub(super) credential: Option<Vec<u8>>,
 }
 
 impl ClientAuth {

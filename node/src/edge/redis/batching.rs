@@ -12,13 +12,14 @@
 //! the value is dropped and its command rejected, so batching needs no extra memory.
 
 use std::cell::RefCell;
-use std::collections::{HashMap, HashSet};
+use std::collections::HashSet;
 use std::pin::pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use futures_util::future::LocalBoxFuture;
 use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
 use tokio::sync::oneshot;
@@ -339,8 +340,9 @@ impl PipelineResults {
 }
 
 impl CommandState {
-    fn into_reply(self) -> RedisReply {
-        let results: InlineVec<OpResult> = self.results.into_iter().flatten().collect();
+    fn into_reply(mut self) -> RedisReply {
+        let results: InlineVec<OpResult> =
+            self.results.iter_mut().filter_map(Option::take).collect();
         match self.failure {
             Some(failed) if self.writes && !results.is_empty() && !failed.may_be_stored() => {
                 failed.after_partial_write("some keys were written, but at least one failed")
@@ -391,9 +393,16 @@ mod tests {
         batch.add(steps.into_iter(), &HashSet::new(), (results, reply));
         for ((_, steps), origins) in batch.keys.iter().zip(&batch.origins) {
             let outcome = outcome_of(&steps[0]).map(|result| [result].into());
-            complete_key(&mut batch.clients, origins, outcome, gate, &mut Lookups::default());
+            complete_key(
+                &mut batch.clients,
+                origins,
+                outcome,
+                gate,
+                &mut Lookups::default(),
+                Instant::now(),
+            );
         }
-        done.try_recv().expect("all keys are done")
+        done.try_recv().expect("all keys are done").results
     }
 
     #[test]

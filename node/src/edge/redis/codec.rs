@@ -153,29 +153,34 @@ impl CommandReader {
     }
 
     /// Consumes a line and parses the number after its type byte.
+    #[inline(always)]
     fn number(&self, input: &mut BytesMut, message: &str) -> Result<Option<i64>, ProtocolError> {
         if let Some((number, bytes)) = short_number(input) {
             input.advance(bytes);
             return Ok(Some(number));
         }
-        line(input, |line| {
-            let number = std::str::from_utf8(&line[1..]).ok().and_then(|text| text.parse().ok());
-            number.map_or_else(|| protocol_error(message), Ok)
-        })
+        long_number(input, message)
     }
 }
 
+#[cold]
+fn long_number(input: &mut BytesMut, message: &str) -> Result<Option<i64>, ProtocolError> {
+    line(input, |line| {
+        let number = std::str::from_utf8(&line[1..]).ok().and_then(|text| text.parse().ok());
+        number.map_or_else(|| protocol_error(message), Ok)
+    })
+}
+
 /// Fast path for the usual line of a few digits. Returns the number and the length of the line.
+#[inline(always)]
 fn short_number(input: &[u8]) -> Option<(i64, usize)> {
-    let mut number = 0;
-    for (at, byte) in input.iter().enumerate().take(10).skip(1) {
-        match byte {
-            b'0'..=b'9' => number = number * 10 + i64::from(byte - b'0'),
-            b'\r' if at > 1 && input.get(at + 1) == Some(&b'\n') => return Some((number, at + 2)),
-            _ => break,
-        }
+    let (mut number, mut at) = (0, 1);
+    while at < 9
+        && let Some(digit @ b'0'..=b'9') = input.get(at)
+    {
+        (number, at) = (number * 10 + i64::from(digit - b'0'), at + 1);
     }
-    None
+    (at > 1 && input.get(at..at + 2) == Some(b"\r\n")).then_some((number, at + 2))
 }
 
 fn is_http(word: &[u8]) -> bool {

@@ -8,14 +8,16 @@
 use std::future::poll_fn;
 use std::io;
 use std::pin::{Pin, pin};
+use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, Sleep, sleep, timeout, timeout_at};
 
 use super::codec::{CommandReader, ProtocolError, READ_BYTES, RedisReply};
+use super::migration::{Activity, IDLE_MAX, ParkedSession};
 use super::reply_buffer::ReplyBuffer;
 use super::run::RedisPort;
 use super::session::Session;
@@ -23,8 +25,10 @@ use super::stats::PipelineStats;
 use super::table::is_blocking;
 use crate::diagnosis::waits;
 use crate::edge::budget::BudgetReservation;
+use crate::edge::connection_migration::IdleConnection;
 use crate::edge::drain::Drain;
 use crate::edge::stats::Operation;
+use crate::remote::RemoteClient;
 use crate::suspension::{AgedReader, InputAge};
 use crate::time_slice::{pause, timed};
 
@@ -79,7 +83,7 @@ struct Backlog {
 pub(super) struct Connection<'a, S> {
     port: &'a RedisPort,
     limits: ConnectionLimits,
-    stream: &'a mut S,
+    stream: S,
     session: Session,
     mode: InputMode,
     reader: CommandReader,
@@ -97,15 +101,13 @@ pub(super) struct Connection<'a, S> {
     /// Whether all replies have been flushed. `out` cannot show this, since TLS buffers data too.
     flushed: bool,
     backlog: Option<Backlog>,
+    activity: Activity,
+    /// Set at a host, which an idle connection leaves.
+    idle_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
-    pub fn new(
-        port: &'a RedisPort,
-        limits: ConnectionLimits,
-        stream: &'a mut S,
-        session: Session,
-    ) -> Self {
+    pub fn new(port: &'a RedisPort, limits: ConnectionLimits, stream: S, session: Session) -> Self {
         Self {
             port,
             limits,
@@ -122,17 +124,63 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             out: ReplyBuffer::new(port.gate.pressure().responses()),
             flushed: true,
             backlog: None,
+            activity: Activity::default(),
+            idle_timer: None,
         }
     }
 
-    /// Serves until either side ends the connection, or it is idle while the node drains.
-    pub async fn run(mut self, drain: Drain) -> Result<(), &'static str> {
-        let ended = timed(pin!(waits::tracked(pin!(self.serve(drain))))).await;
+    /// Continues a connection that another worker has [parked](Self::park).
+    pub fn resume(
+        port: &'a RedisPort,
+        limits: ConnectionLimits,
+        parked: IdleConnection<S, ParkedSession>,
+        remote: Rc<RemoteClient>,
+    ) -> Self {
+        let IdleConnection { stream, since, session: ParkedSession { settings, reader, input } } =
+            parked;
+        let age = InputAge::resume(port.gate.pressure().suspensions.clone(), since);
+        Self {
+            reader,
+            input,
+            age,
+            ..Self::new(port, limits, stream, Session::resume(settings, remote))
+        }
+    }
+
+    #[must_use]
+    pub fn at_host(self) -> Self {
+        Self { activity: Activity::BUSY, idle_timer: Some(Box::pin(sleep(IDLE_MAX))), ..self }
+    }
+
+    pub fn park(self) -> IdleConnection<S, ParkedSession> {
+        let Self { stream, session, reader, input, age, .. } = self;
+        let session = ParkedSession { settings: session.into_settings(), reader, input };
+        IdleConnection { stream, since: age.since(), session }
+    }
+
+    /// Serves until either side ends the connection, or it is idle while the node drains. Whenever it
+    /// could be parked, `destination` learns whether it is busy, and can stop it with a result.
+    pub async fn run<T>(
+        &mut self,
+        drain: Drain,
+        destination: impl Fn(bool) -> Option<T>,
+    ) -> Result<Option<T>, &'static str> {
+        let ended = timed(pin!(waits::tracked(pin!(self.serve(drain, destination))))).await;
         self.session.end_subscriptions(self.port);
         ended
     }
 
-    async fn serve(&mut self, mut drain: Drain) -> Result<(), &'static str> {
+    fn can_park(&self) -> bool {
+        let is_waiting = self.flushed && !self.has_commands && !self.input_ended;
+        is_waiting && matches!(self.mode, InputMode::Serving) && self.session.can_move()
+    }
+
+    async fn serve<T>(
+        &mut self,
+        mut drain: Drain,
+        destination: impl Fn(bool) -> Option<T>,
+    ) -> Result<Option<T>, &'static str> {
+        let is_draining = drain.connections.clone();
         let mut drained = pin!(async {
             if *drain.connections.borrow() {
                 let stopping = drain.listener.wait_for(|stopping| *stopping);
@@ -174,13 +222,19 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             {
                 self.session.end_subscriptions(self.port);
                 let _ = timeout(LINGER, self.close()).await;
-                return Ok(());
+                return Ok(None);
+            }
+            if self.can_park()
+                && let Some(destination) = destination(self.activity.is_busy())
+                && self.age.is_fresh()
+                && !*is_draining.borrow()
+            {
+                return Ok(Some(destination));
             }
             tokio::select! {
-                biased;
-                waited = self.wait() => waited?,
-                () = &mut drained, if is_idle => return Ok(()),
-            }
+            biased;
+            waited = self.wait() => waited?,
+            () = &mut drained, if is_idle => return Ok(None), }
         }
     }
 
@@ -208,12 +262,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             InputMode::Serving if self.session.blocked.is_some() => self.serve_blocked(),
             InputMode::Serving if may_reply => {
                 let (commands, fault) = next_commands(&mut self.reader, &mut self.input);
-                self.has_commands = !commands.is_empty();
+                let count = commands.len();
+                self.has_commands = count > 0;
                 if self.has_commands {
                     self.age.stop_watching();
                     self.command_started = None;
                     self.session.handle_pipeline(self.port, commands, &mut self.out).await;
                 }
+                self.activity.record(count, self.out.unsent().max(self.reader.declared_bytes()));
                 if fault.is_none() && !self.session.should_close && self.may_push() {
                     self.session.push_messages(self.port, &mut self.out, UNSENT_PUSH_MAX_BYTES);
                 }
@@ -333,7 +389,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             // Poll I/O even if a message is ready. A connection that the current TLS settings
             // forbid is closed only on a read.
             let progress = self.poll_io(cx, may_read).map_err(|_| DISCONNECTED)?.is_ready();
-            let retry_due = timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
+            let is_due = (!progress && self.poll_idle_timer(cx))
+                || timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
             // Input comes first, since it may end with the client's leaving.
             let is_unblocked = !progress
                 && self
@@ -341,7 +398,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                     .blocked
                     .as_mut()
                     .is_some_and(|blocked| self.input_ended || blocked.poll(cx));
-            match progress || is_unblocked || retry_due || message == Some(Poll::Ready(true)) {
+            match progress || is_unblocked || is_due || message == Some(Poll::Ready(true)) {
                 true => Poll::Ready(Ok(())),
                 false => Poll::Pending,
             }
@@ -359,6 +416,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             }
             Err(_) => Err("timed out waiting for the client to read its replies"),
         }
+    }
+
+    fn poll_idle_timer(&mut self, cx: &mut Context<'_>) -> bool {
+        let Some(timer) = &mut self.idle_timer else { return false };
+        let is_due = timer.as_mut().poll(cx).is_ready();
+        if is_due {
+            timer.as_mut().reset(Instant::now() + IDLE_MAX);
+            self.activity.tick();
+        }
+        is_due
     }
 
     fn write_deadline(&mut self, is_full: bool) -> Instant {
@@ -388,7 +455,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             self.age.stop_watching();
             return Poll::Pending;
         }
-        let mut stream = AgedReader(self.stream, &mut self.age);
+        let mut stream = AgedReader(&mut self.stream, &mut self.age);
         let count = ready!(pin!(stream.read_buf(&mut self.input)).poll(cx))?;
         // Buffered commands count as old as the first of them.
         if !std::mem::replace(&mut self.has_commands, true) || self.input.len() == count {
@@ -407,14 +474,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 cx.waker().wake_by_ref();
                 return Poll::Pending;
             }
-            let count = ready!(Pin::new(&mut *self.stream).poll_write(cx, self.out.bytes()))?;
+            let count = ready!(Pin::new(&mut self.stream).poll_write(cx, self.out.bytes()))?;
             if count == 0 {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.out.advance(count);
             self.record_progress(count);
         }
-        ready!(Pin::new(&mut *self.stream).poll_flush(cx))?;
+        ready!(Pin::new(&mut self.stream).poll_flush(cx))?;
         (self.flushed, self.backlog) = (true, None);
         Poll::Ready(Ok(()))
     }

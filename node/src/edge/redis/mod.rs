@@ -29,6 +29,7 @@ pub mod introspection;
 pub mod keys;
 pub mod list;
 pub mod lua;
+pub mod migration;
 mod order;
 mod output;
 pub mod pop;

@@ -38,6 +38,8 @@ pub struct RedisStats {
     pub refusals: Refusals,
     problems: [AtomicU64; ERROR_CODES.len()],
     pub connections: AtomicU64,
+    /// Connections that another worker serves than the one that accepted them.
+    pub migrated: AtomicU64,
     /// Connections in a blocking pop.
     pub blocked: AtomicU64,
     pub accepted: AtomicU64,
@@ -103,7 +105,7 @@ pub(super) struct PipelineStats<'a> {
     pub started: Instant,
     /// When the last command or group of commands ended.
     pub lap: Instant,
-    counts: [Counts; Operation::ALL.len()],
+    counts: [Option<Counts>; Operation::ALL.len()],
     replies: u64,
     _in_flight: GaugeGuard<'a>,
 }
@@ -123,7 +125,7 @@ impl<'a> PipelineStats<'a> {
 
     pub fn received(&mut self, operation: Operation, args: &[Bytes]) {
         let bytes: usize = args.iter().map(Bytes::len).sum();
-        self.counts[operation as usize].request_bytes += bytes as u64;
+        self.counts[operation as usize].get_or_insert_default().request_bytes += bytes as u64;
     }
 
     /// Counts the outcome of a command. In a transaction, that is its part of the reply to `EXEC`.
@@ -132,7 +134,7 @@ impl<'a> PipelineStats<'a> {
             RedisReply::Error(message) => self.stats.record_error(message),
             _ => 200,
         };
-        self.counts[operation as usize].add(status);
+        self.counts[operation as usize].get_or_insert_default().add(status);
     }
 
     /// Like [`Self::completed`], but also counts a refusal under the command's name.
@@ -146,7 +148,7 @@ impl<'a> PipelineStats<'a> {
     /// Counts a sent reply. `QUEUED` is counted here too, although its command has not completed.
     pub fn replied(&mut self, operation: Operation, reply: &RedisReply, bytes: usize) {
         self.replies += 1;
-        self.counts[operation as usize].response_bytes += bytes as u64;
+        self.counts[operation as usize].get_or_insert_default().response_bytes += bytes as u64;
         if matches!(reply, RedisReply::Error(_)) {
             self.stats.errors.fetch_add(1, Relaxed);
         }
@@ -158,7 +160,7 @@ impl Drop for PipelineStats<'_> {
         let latency = self.started.elapsed();
         self.stats.commands.fetch_add(self.replies, Relaxed);
         for (operation, counts) in Operation::ALL.into_iter().zip(&self.counts) {
-            if *counts != Counts::default() {
+            if let Some(counts) = counts {
                 self.stats.requests.get(Protocol::Redis, operation).record(counts, latency);
             }
         }

@@ -1,9 +1,9 @@
 //! The command table: each command's arity, key positions and handler.
 
-use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 
 use super::codec::RedisReply;
 use super::command::{CommandPlan, integer};
@@ -248,20 +248,20 @@ commands! {
     "zunion" -3 "readonly" COUNTED Run::Keys(sorted_set::zunion);
 }
 
-static BY_NAME: LazyLock<BTreeMap<(u128, usize), &'static Command>> = LazyLock::new(|| {
+static BY_NAME: LazyLock<HashMap<u128, &'static Command>> = LazyLock::new(|| {
     let name = |command: &Command| packed(command.name.as_bytes()).expect("no name is that long");
     ALL_COMMANDS.iter().map(|command| (name(command), command)).collect()
 });
 
-/// Returns a lower-cased name as one integer, for fast comparison, and its length.
-fn packed(name: &[u8]) -> Option<(u128, usize)> {
+/// Returns a lower-cased name as one integer, for fast comparison. Leading zero bytes are lost.
+fn packed(name: &[u8]) -> Option<u128> {
     let append = |bits: u128, letter: &u8| bits << 8 | u128::from(letter.to_ascii_lowercase());
-    (name.len() <= 16).then(|| (name.iter().fold(0, append), name.len()))
+    (name.len() <= 16).then(|| name.iter().fold(0, append))
 }
 
 /// Looks up a command by name, ignoring case.
 pub fn find(name: &[u8]) -> Option<&'static Command> {
-    BY_NAME.get(&packed(name)?).copied()
+    BY_NAME.get(&packed(name)?).copied().filter(|command| command.name.len() == name.len())
 }
 
 /// Whether a command of this name may wait for an item.

@@ -2,6 +2,7 @@
 
 mod connection;
 mod pubsub;
+mod slow_log;
 
 use std::cell::Cell;
 use std::rc::Rc;

@@ -64,7 +64,8 @@ impl MetricsPage {
         let open = [(http, read(&stats.connections)), (redis_labels, read(&redis.connections))];
         self.gauges("connections", help, &open.map(|(api, count)| (api, count as f64)));
         let help = "Client connections migrated from the accepting worker to another.";
-        self.gauges("connections_packed", help, &[(http, read(&stats.migrated) as f64)]);
+        let packed = [(http, read(&stats.migrated)), (redis_labels, read(&redis.migrated))];
+        self.gauges("connections_packed", help, &packed.map(|(api, count)| (api, count as f64)));
         let help = "Requests in flight.";
         let in_flight = [(http, &stats.in_flight), (redis_labels, &redis.in_flight)];
         self.gauges("inflight_requests", help, &in_flight.map(|(api, n)| (api, read(n) as f64)));

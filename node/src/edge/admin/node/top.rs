@@ -34,15 +34,18 @@ pub async fn report(shared: &NodeContext, peers: &Peers) -> TopReport {
         .into_iter()
         .map(|one| HotKey { name: KeyName::new(&one.bucket, &one.key), requests: one.requests });
     let slow =
-        shared.http_stats.requests.slow_log.entries().into_iter().map(|(_, entry)| SlowRequest {
-            node: view.me,
-            ago_ms: (entry.began + entry.duration).elapsed().as_millis() as u64,
-            api: entry.api.to_owned(),
-            command: entry.command.to_ascii_uppercase(),
-            name: KeyName::new(&entry.bucket, &entry.key),
-            duration_ms: millis(entry.duration),
-            spent: entry.time_spent(),
-            client: Some(entry.client),
+        shared.http_stats.requests.slow_log.entries_and_outliers().into_iter().map(|entry| {
+            SlowRequest {
+                node: view.me,
+                ago_ms: (entry.began + entry.duration).elapsed().as_millis() as u64,
+                api: entry.api.to_owned(),
+                command: entry.command.to_ascii_uppercase(),
+                name: KeyName::new(&entry.bucket, &entry.key),
+                duration_ms: millis(entry.duration),
+                spent: entry.time_spent(),
+                client: Some(entry.client),
+                count: 1,
+            }
         });
     let lists = Top {
         nodes: Vec::new(),

@@ -1,6 +1,7 @@
 //! Tests of the console's files, and of data access through the admin port.
 
 use hyper::Response;
+use kvasir_admin_api::top::{HotKey, KeyName, LargeKey, SlowRequest, TopReport};
 use kvasir_core::access::token::SecretHash;
 use kvasir_core::access::{AccessRules, ClusterRole, Grant, Rights, User};
 use tokio::sync::mpsc;
@@ -278,4 +279,39 @@ async fn invalid_parameters_are_refused() {
         assert_eq!(harness.get(target).await.problem(), (400, "bad_query".into()), "{target}");
     }
     assert!(harness.calls().is_empty());
+}
+
+/// A report with a key of `cart` and one of `staff` in each list.
+pub(super) fn member_report() -> MemberReport {
+    let (id, mut report) = (kvasir_core::id::NodeId::from_bytes([1; 16]), TopReport::default());
+    for name in [KeyName::new(b"cart", b"\xff"), KeyName::new(b"staff", b"salary")] {
+        report.lists.hot_keys.push(HotKey { name: name.clone(), requests: 1 });
+        report.lists.large_keys.push(LargeKey { name: name.clone(), stored_bytes: 1 });
+        let (client, (ago_ms, api, command, duration_ms, spent)) =
+            (Some(name.bucket.clone()), Default::default());
+        report.lists.slow_requests.push(SlowRequest {
+            node: id,
+            ago_ms,
+            api,
+            command,
+            name,
+            client,
+            duration_ms,
+            spent,
+            count: 1,
+        });
+    }
+    MemberReport { id, machine: String::new(), report: Ok(report) }
+}
+
+#[tokio::test]
+async fn top_names_only_keys_that_the_caller_may_read() {
+    let (harness, remote) = (with_users(ClusterRole::None), RemoteClient::new("127.0.0.1:7"));
+    for (bearer, expected) in [("Bearer kv1.eye.s", [3, 0, 0, 2]), ("Bearer t0ken", [3, 3, 4, 2])] {
+        let response =
+            send(&harness, ("GET", "/v1/top"), &[("authorization", bearer)], &remote).await;
+        let body = response.into_body().collect().await.unwrap().to_bytes();
+        let count = |word| String::from_utf8_lossy(&body).matches(word).count();
+        assert_eq!(["/w==", "salary", "staff", "durationMs"].map(count), expected, "{body:?}");
+    }
 }

@@ -13,10 +13,10 @@ use tokio::time::sleep;
 use super::slow::until_closed;
 use super::*;
 use crate::edge::accept::Accept;
-use crate::edge::http::connection_migration::{
-    ConnectionMigration, Detached, Migrator, migration_slots,
+use crate::edge::connection_migration::{
+    ConnectionMigration, Detached, LIGHT_STREAK_MIN, Migrator,
 };
-use crate::edge::http::server::LIGHT_STREAK_MIN;
+use crate::edge::http::limits::migration_slots;
 use crate::remote::{PeerIdentity, RemoteClient};
 
 const WHO_REQUEST: &[u8] = b"GET /v1/kv/b/who HTTP/1.1\r\n\r\n";

@@ -6,6 +6,7 @@
 mod blocking;
 mod exec;
 mod pubsub;
+mod settings;
 mod setup;
 mod slow_log;
 mod transaction;
@@ -37,6 +38,8 @@ use crate::pubsub::{PublishReceipt, Subscriber};
 use crate::remote::RemoteClient;
 use crate::time_slice::pause;
 use blocking::Blocked;
+
+pub use settings::Settings;
 
 /// A command that can be queued for `EXEC`.
 enum QueuedCommand {

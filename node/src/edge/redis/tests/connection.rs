@@ -1,8 +1,10 @@
 //! Reply delivery for any order in which the client writes and reads.
 
+use std::cell::Cell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use kvasir_core::access::User;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, DuplexStream};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_local};
@@ -11,9 +13,10 @@ use tokio::time::{Instant, sleep};
 use super::super::connection::{Connection, ConnectionLimits};
 use super::super::run::RedisPort;
 use super::super::session::Session;
-use super::{port, run};
+use super::{port, rules, run};
 use crate::edge::admission::AdmissionGate;
 use crate::edge::budget::Budget;
+use crate::remote::RemoteClient;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 type ConnectionTask = JoinHandle<Result<(), &'static str>>;
@@ -31,8 +34,9 @@ pub(super) fn connect(port: Rc<RedisPort>) -> (DuplexStream, ConnectionTask) {
     let served = spawn_local(async move {
         let (mut stream, (_drain_sender, drain)) = (BufWriter::new(stream), watch::channel(false));
         Connection::new(&port, limits, &mut stream, Session::new(1, Rc::default()))
-            .run(drain.into())
+            .run(drain.into(), |_| None::<()>)
             .await
+            .map(drop)
     });
     (client, served)
 }
@@ -131,5 +135,45 @@ fn protocol_error_reaches_a_client_still_writing() {
         let (commands, replies) = echoes(5_000);
         let received = pipeline(format!("{commands}*x\r\n{commands}")).await;
         assert!(received == replies + "-ERR Protocol error: invalid multibulk length\r\n");
+    });
+}
+
+#[test]
+fn a_parked_connection_keeps_its_user_database_protocol_and_partial_command() {
+    run(async {
+        let (port, timeout) = (port(Some(rules("s", User::default()))), Duration::from_secs(60));
+        let limits = ConnectionLimits {
+            connections_max: 1,
+            pipeline_max_bytes: 1 << 20,
+            write_timeout: timeout,
+            command_read_timeout: timeout,
+        };
+        let ((mut client, stream), (_sender, drain)) =
+            (tokio::io::duplex(1 << 12), watch::channel(false));
+        let remote = RemoteClient::new("127.0.0.1:7");
+        let mut connection =
+            Connection::new(&port, limits, stream, Session::new(1, remote.clone()));
+        for (input, replies) in [
+            (
+                "HELLO 3 AUTH shop kv1.shop.s SETNAME me\r\nSELECT 1\r\n*2\r\n$3\r\nGET\r\n$3\r\nf",
+                "+OK",
+            ),
+            ("ar\r\nCLIENT GETNAME\r\nSET a 1\r\n", "_\r\n$2\r\nme\r\n-NOPERM"),
+        ] {
+            client.write_all(input.as_bytes()).await.unwrap();
+            let has_read = Cell::new(false);
+            let parks = connection
+                .run(drain.clone().into(), |_| has_read.replace(true).then_some(()))
+                .await;
+            assert_eq!(parks, Ok(Some(())));
+            connection = Connection::resume(&port, limits, connection.park(), remote.clone());
+            let mut received = Vec::with_capacity(1 << 12);
+            client.read_buf(&mut received).await.unwrap();
+            assert!(
+                String::from_utf8_lossy(&received).contains(replies),
+                "{}",
+                received.escape_ascii()
+            );
+        }
     });
 }

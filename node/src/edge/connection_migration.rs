@@ -2,7 +2,7 @@
 //!
 //! Under light load, [`WorkerPacking`] selects some workers as *hosts*. The other workers migrate
 //! their busy connections to a host, which can then process requests in larger batches. A
-//! connection migrates only between requests, when it has no state besides its stream.
+//! connection migrates only between requests, and takes along its session `T`, if its protocol has one.
 //!
 //! The connection still counts towards the limit of the worker that accepted it, and returns there
 //! when it goes idle, carries a large transfer, or packing ends. A host accepts few migrated
@@ -17,11 +17,10 @@ use kvasir_core::flow::{LoadReport, WorkerPacking};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::limits::HttpLimits;
 use crate::remote::RemoteClient;
 
-/// Limit on migrated connections per host. More would gain little, as batches are already large.
-const MIGRATION_SLOTS_MAX: usize = 64;
+/// After this many consecutive small requests, a connection is worth migrating.
+pub const LIGHT_STREAK_MIN: u32 = 64;
 
 /// A stream in transit between threads. The receiving thread calls it to attach the stream.
 pub type Detached<S> = Box<dyn FnOnce(Rc<RemoteClient>) -> S + Send>;
@@ -30,46 +29,39 @@ pub type Detached<S> = Box<dyn FnOnce(Rc<RemoteClient>) -> S + Send>;
 pub type Detach<S> = fn(S) -> Result<Detached<S>, S>;
 
 /// A connection between two requests.
-pub struct IdleConnection<S> {
+pub struct IdleConnection<S, T = ()> {
     pub stream: S,
-    /// When the last response was written.
+    /// No unread input is older than this.
     pub since: Instant,
-}
-
-/// Returns how many migrated connections a host accepts. They may use at most a sixteenth of its
-/// `requests_max`, and a quarter of its memory budget if each transfers a value of maximum size.
-pub fn migration_slots(limits: &HttpLimits, requests_max: usize) -> usize {
-    let bytes = (limits.bodies_max_bytes as u64).min(limits.answers_max_bytes);
-    let values = bytes / 4 / limits.value_max_bytes.max(1) as u64;
-    MIGRATION_SLOTS_MAX.min(requests_max / 16).min(usize::try_from(values).unwrap_or(usize::MAX))
+    pub session: T,
 }
 
 /// A connection in transit to its host.
-pub struct MigratedConnection<S> {
-    idle: IdleConnection<Detached<S>>,
+pub struct MigratedConnection<S, T = ()> {
+    idle: IdleConnection<Detached<S>, T>,
     remote: RemoteClient,
-    return_handle: ReturnHandle<S>,
+    return_handle: ReturnHandle<S, T>,
 }
 
-impl<S> MigratedConnection<S> {
+impl<S, T> MigratedConnection<S, T> {
     /// Must be called on the host's thread.
-    pub fn attach(self) -> (IdleConnection<S>, Rc<RemoteClient>, ReturnHandle<S>) {
+    pub fn attach(self) -> (IdleConnection<S, T>, Rc<RemoteClient>, ReturnHandle<S, T>) {
         let remote = Rc::new(self.remote);
         (self.idle.attach(remote.clone()), remote, self.return_handle)
     }
 }
 
-impl<S> IdleConnection<Detached<S>> {
-    fn attach(self, remote: Rc<RemoteClient>) -> IdleConnection<S> {
-        IdleConnection { stream: (self.stream)(remote), since: self.since }
+impl<S, T> IdleConnection<Detached<S>, T> {
+    fn attach(self, remote: Rc<RemoteClient>) -> IdleConnection<S, T> {
+        IdleConnection { stream: (self.stream)(remote), since: self.since, session: self.session }
     }
 }
 
 /// Returns a connection to the worker that accepted it. Dropping the handle signals to that worker
 /// that the connection has closed.
-pub struct ReturnHandle<S> {
+pub struct ReturnHandle<S, T = ()> {
     origin: usize,
-    sender: oneshot::Sender<IdleConnection<Detached<S>>>,
+    sender: oneshot::Sender<IdleConnection<Detached<S>, T>>,
     _permit: OwnedSemaphorePermit,
 }
 
@@ -79,8 +71,11 @@ pub struct MigrationSlot {
     permit: OwnedSemaphorePermit,
 }
 
-struct MigrationState<S> {
-    inboxes: Vec<(mpsc::Sender<MigratedConnection<S>>, Arc<Semaphore>)>,
+/// The way to a host, and its free slots.
+type Inbox<S, T> = (mpsc::Sender<MigratedConnection<S, T>>, Arc<Semaphore>);
+
+struct MigrationState<S, T> {
+    inboxes: Vec<Inbox<S, T>>,
     packing: Mutex<WorkerPacking>,
     /// The latest value of `packing.hosts()`.
     hosts: AtomicUsize,
@@ -89,18 +84,18 @@ struct MigrationState<S> {
 }
 
 /// One worker's handle for migrating connections.
-pub struct Migrator<S> {
+pub struct Migrator<S, T = ()> {
     worker_index: usize,
-    shared: Arc<MigrationState<S>>,
+    shared: Arc<MigrationState<S, T>>,
 }
 
 /// A worker's [`Migrator`] and its queue of incoming connections.
-pub struct ConnectionMigration<S> {
-    pub migrator: Migrator<S>,
-    pub incoming: mpsc::Receiver<MigratedConnection<S>>,
+pub struct ConnectionMigration<S, T = ()> {
+    pub migrator: Migrator<S, T>,
+    pub incoming: mpsc::Receiver<MigratedConnection<S, T>>,
 }
 
-impl<S> ConnectionMigration<S> {
+impl<S, T> ConnectionMigration<S, T> {
     pub fn for_workers(workers: usize, slots: usize, detach: Detach<S>) -> Vec<Self> {
         let (senders, receivers): (Vec<_>, Vec<_>) =
             (0..workers).map(|_| mpsc::channel(slots.max(1))).unzip();
@@ -120,13 +115,13 @@ impl<S> ConnectionMigration<S> {
     }
 }
 
-impl<S> Clone for Migrator<S> {
+impl<S, T> Clone for Migrator<S, T> {
     fn clone(&self) -> Self {
         Self { worker_index: self.worker_index, shared: self.shared.clone() }
     }
 }
 
-impl<S> Migrator<S> {
+impl<S, T> Migrator<S, T> {
     /// Reports this worker's cumulative CPU time and its event loop lag.
     pub fn report(&self, cpu_time: Duration, lag: Duration) {
         let micros = |time: Duration| u64::try_from(time.as_micros()).unwrap_or(u64::MAX);
@@ -158,13 +153,13 @@ impl<S> Migrator<S> {
     /// Migrates a connection and waits for it to return. Returns `None` if it closed at the host.
     pub async fn migrate(
         &self,
-        IdleConnection { stream, since }: IdleConnection<S>,
+        IdleConnection { stream, since, session }: IdleConnection<S, T>,
         remote: &Rc<RemoteClient>,
         MigrationSlot { host, permit }: MigrationSlot,
-    ) -> Option<IdleConnection<S>> {
+    ) -> Option<IdleConnection<S, T>> {
         let idle = match (self.shared.detach)(stream) {
-            Ok(stream) => IdleConnection { stream, since },
-            Err(stream) => return Some(IdleConnection { stream, since }),
+            Ok(stream) => IdleConnection { stream, since, session },
+            Err(stream) => return Some(IdleConnection { stream, since, session }),
         };
         let (sender, returned) = oneshot::channel();
         let return_handle = ReturnHandle { origin: self.worker_index, sender, _permit: permit };
@@ -179,18 +174,26 @@ impl<S> Migrator<S> {
     }
 
     /// Returns whether this worker is still the right host for a migrated connection.
-    pub fn is_host_of(&self, handle: &ReturnHandle<S>) -> bool {
+    pub fn is_host_of(&self, handle: &ReturnHandle<S, T>) -> bool {
         self.host_of(handle.origin) == self.worker_index
     }
 
     /// Returns a connection to the worker that accepted it, or closes it if that worker stopped.
     pub fn send_back(
         &self,
-        IdleConnection { stream, since }: IdleConnection<S>,
-        return_handle: ReturnHandle<S>,
+        IdleConnection { stream, since, session }: IdleConnection<S, T>,
+        return_handle: ReturnHandle<S, T>,
     ) {
         if let Ok(stream) = (self.shared.detach)(stream) {
-            let _ = return_handle.sender.send(IdleConnection { stream, since });
+            let _ = return_handle.sender.send(IdleConnection { stream, since, session });
         }
     }
+}
+
+/// Waits for a connection from another worker. Returns `None` if no more can come.
+pub async fn next_migrated<S, T>(
+    migration: &mut Option<ConnectionMigration<S, T>>,
+) -> Option<(MigratedConnection<S, T>, Migrator<S, T>)> {
+    let ConnectionMigration { migrator, incoming } = migration.as_mut()?;
+    Some((incoming.recv().await?, migrator.clone()))
 }

@@ -1,0 +1,66 @@
+//! The part of a session that can move to another thread.
+
+use std::rc::Rc;
+
+use bytes::Bytes;
+
+use super::Session;
+use crate::edge::redis::watch::{FailedWatches, Watch};
+use crate::remote::RemoteClient;
+
+pub struct Settings {
+    id: u64,
+    credential: Option<Vec<u8>>,
+    resp3: bool,
+    database: u8,
+    name: Bytes,
+    watch: Option<Watch>,
+    failed_watches: FailedWatches,
+}
+
+impl Session {
+    /// Whether the session consists of nothing but its [`Settings`].
+    pub fn can_move(&self) -> bool {
+        self.queue.is_none()
+            && self.subscriber.is_none()
+            && self.blocked.is_none()
+            && !self.should_close
+    }
+
+    pub fn into_settings(self) -> Settings {
+        // Exhaustive, so that a new field cannot be left behind unnoticed.
+        let Self {
+            id,
+            client_auth,
+            resp3,
+            database,
+            name,
+            watch,
+            failed_watches,
+            queue: _,
+            queued_bytes: _,
+            transaction_aborted: _,
+            queued_scripts: _,
+            subscriber: _,
+            blocked: _,
+            should_close: _,
+            arrived: _,
+        } = self;
+        Settings {
+            id,
+            credential: client_auth.credential,
+            resp3,
+            database,
+            name,
+            watch,
+            failed_watches,
+        }
+    }
+
+    pub fn resume(settings: Settings, remote: Rc<RemoteClient>) -> Self {
+        let Settings { id, credential, resp3, database, name, watch, failed_watches } = settings;
+        let mut new = Self::new(id, remote);
+        new.client_auth.credential = credential;
+        Self { resp3, database, name, watch, failed_watches, ..new }
+    }
+}
