@@ -24,7 +24,7 @@ const delayed = async () => (await cluster.status()).nodes.find((node) => cluste
 test("kvasir top names all three", async () => {
   const top = (...options) => execFileSync(KVASIR, ["top", "--server", cluster.http(0), ...options], { encoding: "utf8" });
   const [text, id] = [top(), (await delayed()).id.slice(0, 8)];
-  for (const line of [`${id} .* slow\n`, "default +0x3c623e686f74.*%\n", "default +large +293\\.. KiB", `http GET .* peer ${id}: `]) assert.match(text, new RegExp(line));
+  for (const line of [`${id} .* slow\n`, "default +<b>hot</b>.u.1b.*%\n", "default +large +293\\.. KiB", `http GET .* peer ${id}: `]) assert.match(text, new RegExp(line));
   assert.equal(JSON.parse(top("-o", "json")).hotKeys[0].key, HOT);
 });
 

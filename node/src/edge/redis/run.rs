@@ -204,7 +204,7 @@ impl RedisPort {
                 .map(|(_, error)| error)
                 .or_else(|| done.next())
         };
-        ((0..count).filter_map(reply).collect(), slowest)
+        ((0..count).filter_map(reply).collect(), slowest.min(count - 1))
     }
 
     /// Runs steps in waves (see [`order`]). Returns `None` if their results were lost.
