@@ -12,6 +12,7 @@
 use crate::gossip::message::HeartbeatState;
 use crate::gossip::profile::{Profile, ProfileTag};
 use crate::gossip::view::MemberStatus;
+use crate::version::reader::{Reader, put_number};
 
 pub(super) const ROW_MAX_BYTES: usize = 1 + 6 + 10 + 10 + 5 + 3;
 
@@ -73,13 +74,13 @@ impl Row {
         flags |= if self.refutation > 0 { REFUTED } else { 0 };
         out.push(flags);
         out.extend_from_slice(&self.tag.0);
-        push_varint(out, self.counter);
-        push_varint(out, self.mark_distance);
+        put_number(out, self.counter);
+        put_number(out, self.mark_distance);
         if self.refutation > 0 {
-            push_varint(out, u64::from(self.refutation));
+            put_number(out, u64::from(self.refutation));
         }
         if index == STATE_INDEX_FOLLOWS {
-            push_varint(out, u64::from(self.state_index));
+            put_number(out, u64::from(self.state_index));
         }
     }
 
@@ -120,29 +121,11 @@ fn unzigzag(value: u64) -> i64 {
     (value >> 1) as i64 ^ -((value & 1) as i64)
 }
 
-fn push_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
 fn take_varint(bytes: &mut &[u8]) -> Result<u64, MalformedRow> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let (&byte, rest) = bytes.split_first().ok_or(MalformedRow)?;
-        *bytes = rest;
-        let part = u64::from(byte & 0x7f);
-        if shift == 63 && part > 1 {
-            return Err(MalformedRow);
-        }
-        value |= part << shift;
-        if byte < 0x80 {
-            return Ok(value);
-        }
-    }
-    Err(MalformedRow)
+    let mut reader = Reader::new(bytes);
+    let number = reader.number("a row").map_err(|_| MalformedRow)?;
+    *bytes = reader.rest();
+    Ok(number)
 }
 
 #[cfg(test)]
