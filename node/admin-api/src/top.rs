@@ -16,6 +16,8 @@ pub const LIMIT_MAX: usize = 128;
 /// A node is slow if it takes this many times as long as the fastest, and this much longer.
 const SLOW_FACTOR: f64 = 3.0;
 const SLOW_MARGIN_MS: f64 = 8.0;
+/// Within a data center, this is slow even if no node is faster.
+const SLOW_MS: f64 = 50.0;
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -34,7 +36,7 @@ pub struct TopNode {
     pub machine: String,
     /// The shortest round trip to it that other nodes of its data center have just measured.
     pub round_trip_ms: Option<f64>,
-    /// Whether that is far longer than to the fastest node.
+    /// Whether that is far longer than usual, or than to the fastest node.
     pub slow: bool,
     /// Estimated requests for keys from its clients in the last minute.
     pub requests: u64,
@@ -83,6 +85,8 @@ pub struct SlowRequest {
     pub ago_ms: u64,
     pub api: String,
     pub command: String,
+    /// The number of other commands that ran with it, in a pipeline or transaction.
+    pub other_commands: usize,
     /// Its first key. This and `client` are absent unless the caller may read the bucket.
     #[serde(flatten)]
     pub name: KeyName,
@@ -237,7 +241,7 @@ fn nodes(members: &[MemberReport]) -> Vec<TopNode> {
         *least = ms.min(*least);
     }
     let fastest = best.values().copied().reduce(f64::min).unwrap_or(0.0);
-    let slow_ms = (fastest * SLOW_FACTOR).max(fastest + SLOW_MARGIN_MS);
+    let slow_ms = (fastest * SLOW_FACTOR).max(fastest + SLOW_MARGIN_MS).min(SLOW_MS);
     let mut nodes =
         Vec::from_iter(members.iter().map(|MemberReport { id, machine, report }| TopNode {
             id: *id,

@@ -81,9 +81,19 @@ fn section(heading: &str, titles: &[&str], right: &[usize], rows: Vec<Vec<String
     }
 }
 
+/// A long name loses its middle, since keys tend to differ at the end.
 fn names(name: &KeyName) -> [String; 2] {
     name.to_bytes().map(|name| {
-        if name.is_empty() { "-".to_owned() } else { output::preview(&name, NAME_WIDTH) }
+        let text = Vec::from_iter(output::preview(&name, usize::MAX).chars());
+        match text.len() {
+            0 => "-".to_owned(),
+            1..=NAME_WIDTH => String::from_iter(text),
+            length => text[..NAME_WIDTH / 2 - 3]
+                .iter()
+                .chain(&['.'; 3])
+                .chain(&text[length - NAME_WIDTH / 2..])
+                .collect(),
+        }
     })
 }
 
@@ -101,7 +111,10 @@ fn request_row(request: &SlowRequest) -> Vec<String> {
     vec![
         age(Duration::from_millis(request.ago_ms)),
         short_id(request.node),
-        format!("{} {}", request.api, request.command),
+        match request.other_commands {
+            0 => format!("{} {}", request.api, request.command),
+            others => format!("{} {} +{others}", request.api, request.command),
+        },
         bucket,
         key,
         grouped(request.count),

@@ -220,6 +220,7 @@ export interface SlowRequest extends KeyName {
   agoMs: number;
   api: string;
   command: string;
+  otherCommands: number;
   client?: string;
   count: number;
   durationMs: number;

@@ -36,7 +36,7 @@ function requestRow(cluster, request) {
   return [
     duration(request.agoMs),
     nameOf(cluster, request.node),
-    h("span", { title: request.client }, request.api === "http" && "HTTP ", request.command),
+    h("span", { title: request.client }, request.api === "http" && "HTTP ", request.command, request.otherCommands > 0 && ` +${count(request.otherCommands)}`),
     keyCell(request),
     count(request.count),
     millis(request.durationMs),

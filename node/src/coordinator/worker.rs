@@ -32,7 +32,6 @@ use super::request::error::RequestError;
 use super::request::pop::SharedWaiters;
 use crate::batcher::Batcher;
 use crate::diagnosis::hot_keys::KeySampler;
-use crate::diagnosis::waits::{self, Cause};
 use crate::peer::{PeerReply, Peers, Refusal, Reply, Request};
 use crate::planted::{Bug, is_planted};
 use crate::replica::view::EntryMismatch;
@@ -257,14 +256,12 @@ impl Worker {
                 pin!(self.peers.call_with_generation(node, address, head, &request, deadline));
             let sent = Instant::now();
             let response = match timeout_at(sent + SLOW, &mut call).await {
-                Ok(response) => response,
+                Ok(response) => response?,
                 Err(_) => {
                     self.on_late_response(node, address, sent);
-                    call.await
+                    call.await?
                 }
             };
-            waits::record(Cause::Peer(node), sent);
-            let response = response?;
             if !should_retry(plan, &response.reply, deadline) {
                 return self.receive(node, response);
             }

@@ -33,11 +33,15 @@ pub struct SlowEntry {
     /// `http` or `redis`.
     pub api: &'static str,
     pub command: &'static str,
+    /// The number of other commands that ran with it, in a pipeline or transaction.
+    pub others: usize,
     /// Empty if the request is not confined to one bucket.
     pub bucket: Vec<u8>,
     /// Its first key, or empty.
     pub key: Vec<u8>,
     pub client: String,
+    /// As set by `CLIENT SETNAME`.
+    pub client_name: Vec<u8>,
     pub began: Instant,
     pub duration: Duration,
     pub waits: Waits,

@@ -20,6 +20,8 @@ pub enum Cause {
     Lease,
     Disk,
     Peer(NodeId),
+    /// Other nodes, of which the slowest is not known.
+    Peers,
 }
 
 impl Cause {
@@ -60,6 +62,7 @@ impl Waits {
             Cause::Queue => &mut self.queue_us,
             Cause::Lease => &mut self.lease_us,
             Cause::Disk => &mut self.disk_us,
+            Cause::Peers => &mut self.peer_us,
             Cause::Peer(node) => {
                 self.slowest_peer = self.slowest_peer.max(Some((us, node)));
                 &mut self.peer_us

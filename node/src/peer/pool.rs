@@ -26,6 +26,7 @@ use super::message::{Reply, Request};
 use super::outbox::OutgoingFrame;
 use super::shared::{CallError, PoolContext, PoolLimits};
 use super::stats::{PeerStats, add};
+use crate::diagnosis::waits::{self, Cause};
 use crate::world::Net;
 
 /// Number of links above which unused ones are evicted.
@@ -82,11 +83,13 @@ impl Peers {
         request: &Request,
         deadline: Instant,
     ) -> Result<PeerReply, CallError> {
-        let link = self.link(node.into(), address, request.class());
+        let (node, sent) = (node.into(), Instant::now());
+        let link = self.link(node, address, request.class());
         let result = match self.start(&link, (route, generation), request, deadline) {
             Ok(mut pending) => pending.wait_for_reply(deadline, self.shared.limits.silence).await,
             Err(error) => Err(error),
         };
+        waits::record(node.map_or(Cause::Peers, Cause::Peer), sent);
         add(&self.shared.stats.calls_failed, usize::from(result.is_err()));
         result
     }

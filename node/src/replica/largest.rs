@@ -20,8 +20,25 @@ pub struct LargestRecords {
     floor: AtomicUsize,
 }
 
-/// Each size with its summary. A read can be outdated, so it adds none until it is confirmed.
-type Records = BTreeMap<TableKey, (usize, Option<RecordSummary>)>;
+type Records = BTreeMap<TableKey, Entry>;
+
+#[derive(Debug)]
+struct Entry {
+    bytes: usize,
+    summary: RecordSummary,
+    /// False after a read, which a concurrent change may have outdated.
+    is_confirmed: bool,
+}
+
+impl Entry {
+    fn new(record: &[u8], is_confirmed: bool) -> Self {
+        Self {
+            bytes: Record::stored_bytes(record),
+            summary: RecordSummary::from_record(record),
+            is_confirmed,
+        }
+    }
+}
 
 impl LargestRecords {
     fn lock(&self) -> MutexGuard<'_, Records> {
@@ -35,12 +52,11 @@ impl LargestRecords {
     /// Takes note of a record that was read.
     #[inline]
     pub fn seen(&self, key: &TableKey, record: &[u8]) {
-        let bytes = Record::stored_bytes(record);
-        if bytes > self.floor()
+        if Record::stored_bytes(record) > self.floor()
             && let Ok(mut records) = self.records.try_lock()
             && !records.contains_key(key)
         {
-            records.insert(detached(key), (bytes, None));
+            records.insert(detached(key), Entry::new(record, false));
             self.trim(&mut records);
         }
     }
@@ -58,19 +74,17 @@ impl LargestRecords {
     }
 
     fn set(&self, records: &mut Records, key: &TableKey, record: Option<&[u8]>) {
-        let new = record.map(|one| (Record::stored_bytes(one), one));
-        let new = new.filter(|(bytes, _)| *bytes >= BYTES_MIN);
-        let entry = |(bytes, record)| (bytes, Some(RecordSummary::from_record(record)));
-        match (records.get_mut(key), new) {
+        let bytes = record.map_or(0, Record::stored_bytes);
+        match (records.get_mut(key), record.filter(|_| bytes >= BYTES_MIN)) {
             (Some(known), Some(new)) => {
-                let old_bytes = std::mem::replace(known, entry(new)).0;
-                if old_bytes.min(new.0) > self.floor() {
+                let old = std::mem::replace(known, Entry::new(new, true));
+                if old.bytes.min(bytes) > self.floor() {
                     return;
                 }
             }
             (Some(_), None) => _ = records.remove(key),
-            (None, Some(new)) if new.0 > self.floor.load(Relaxed) => {
-                records.insert(detached(key), entry(new));
+            (None, Some(new)) if bytes > self.floor.load(Relaxed) => {
+                records.insert(detached(key), Entry::new(new, true));
             }
             (None, _) => return,
         }
@@ -79,12 +93,12 @@ impl LargestRecords {
 
     fn trim(&self, records: &mut Records) {
         if records.len() > RECORDS_MAX
-            && let Some((smallest, _)) = records.iter().min_by_key(|(_, (bytes, _))| *bytes)
+            && let Some((smallest, _)) = records.iter().min_by_key(|(_, entry)| entry.bytes)
         {
             records.remove(&smallest.clone());
         }
         let sizes =
-            (records.len() == RECORDS_MAX).then(|| records.values().map(|(bytes, _)| *bytes));
+            (records.len() == RECORDS_MAX).then(|| records.values().map(|entry| entry.bytes));
         self.floor.store(sizes.and_then(Iterator::min).unwrap_or(0), Relaxed);
     }
 
@@ -92,28 +106,29 @@ impl LargestRecords {
     pub async fn confirm(&self, store: &Store) {
         let next = || {
             let records = self.lock();
-            let unconfirmed = records.iter().filter(|(_, (_, summary))| summary.is_none());
-            unconfirmed.max_by_key(|(_, (bytes, _))| *bytes).map(|(key, _)| key.clone())
+            let unconfirmed = records.iter().filter(|(_, entry)| !entry.is_confirmed);
+            unconfirmed.max_by_key(|(_, entry)| entry.bytes).map(|(key, _)| key.clone())
         };
         for key in std::iter::from_fn(next).take(RECORDS_MAX) {
             let stored = store.peek::<CachedKey>(&key).await.ok().flatten();
             let mut records = self.lock();
-            if matches!(records.get(&key), Some((_, None))) {
+            if records.get(&key).is_some_and(|entry| !entry.is_confirmed) {
                 self.set(&mut records, &key, stored.as_ref().map(|stored| &stored.bytes[..]));
             }
         }
     }
 
-    /// Returns the sizes of the records that clients can still read, and forgets the others.
-    pub fn list(
-        &self,
-        is_live: impl Fn(&TableKey, RecordSummary) -> bool,
-    ) -> Vec<(TableKey, usize)> {
+    /// Forgets the records that clients can no longer read.
+    pub fn retain(&self, is_live: impl Fn(&TableKey, RecordSummary) -> bool) {
         let mut records = self.lock();
-        records.retain(|key, (_, summary)| summary.is_none_or(|summary| is_live(key, summary)));
+        records.retain(|key, entry| is_live(key, entry.summary));
         self.trim(&mut records);
-        let confirmed = records.iter().filter(|(_, (_, summary))| summary.is_some());
-        confirmed.map(|(key, (bytes, _))| (key.clone(), *bytes)).collect()
+    }
+
+    pub fn list(&self) -> Vec<(TableKey, usize)> {
+        let records = self.lock();
+        let confirmed = records.iter().filter(|(_, entry)| entry.is_confirmed);
+        confirmed.map(|(key, entry)| (key.clone(), entry.bytes)).collect()
     }
 }
 

@@ -36,7 +36,7 @@ use crate::diagnosis::slow_log::SlowLog;
 use crate::edge::accept::ListenerAdapter;
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port as ClientPort;
-use crate::edge::admin::node::{inspect, report};
+use crate::edge::admin::node::{inspect, report, top};
 use crate::edge::bounds::{self, TooFewFiles};
 use crate::edge::drain::Drain;
 use crate::edge::http::api::Api;
@@ -344,8 +344,8 @@ pub fn control(
 
 /// Interval between the stores' clock ticks and health checks.
 const TICK: Duration = Duration::from_millis(100);
-/// Ticks between checks for corrupt SSTables.
-const DAMAGE_CHECK_TICKS: u64 = 10;
+/// Ticks between checks for corrupt SSTables and expired large records.
+const CHECK_TICKS: u64 = 10;
 
 /// Ticks the stores and checks their health. Returns after a disk failure that must stop the node.
 pub async fn maintain_stores(shared: &NodeContext, control: &Control) {
@@ -356,8 +356,9 @@ pub async fn maintain_stores(shared: &NodeContext, control: &Control) {
         let store = shared.replica.store();
         store.tick(control.now_ms());
         shared.hint_store.store().tick(control.now_ms());
-        if number % DAMAGE_CHECK_TICKS == 0 {
+        if number % CHECK_TICKS == 0 {
             report::log_damage(shared, &mut reported);
+            top::prune_largest(shared);
         }
         let failed = shared.disk_failed().or_else(|| control.failed.borrow().clone());
         if let Some(reason) = failed {

@@ -55,6 +55,7 @@ fn readme_commands_create_a_working_cluster() {
     );
     assert!(shell.run("kubectl get kvc").out.contains("Locked"), "one --set does not unlock it");
     shell.run("kubectl kvasir where demo default cart");
+    shell.run("kubectl kvasir top demo");
     let guide = std::fs::read_to_string(repo_root().join("docs/operate/kubernetes.md"))
         .expect("it is there");
     shell.run(crate::pages::shell_blocks(&guide)[0]);

@@ -143,8 +143,8 @@ fn packing_does_not_prevent_a_clean_shutdown() {
     });
 }
 
-/// Counts in a database of its own until the node stops, with a transaction that spans several
-/// requests, and pauses while `is_running` is false.
+/// Counts in a database of its own until the node stops. It pauses while `is_running` is false, for
+/// odd databases inside a transaction.
 async fn count_over_redis(
     server: String,
     database: usize,
@@ -158,14 +158,18 @@ async fn count_over_redis(
     };
     send(&format!("SELECT {database}")).await?;
     for count in 1.. {
-        while !is_running.get() {
+        let is_queued = !is_running.get() && database % 2 == 1;
+        if is_queued {
+            send("MULTI").await?;
+        }
+        let reply = send("INCR count").await?;
+        while !is_running.get() && (is_queued || database.is_multiple_of(2)) {
             sleep(Duration::from_millis(10)).await;
         }
-        for line in ["PING", "PING", "PING", "PING", "MULTI", "INCR count"] {
-            send(line).await?;
+        match is_queued {
+            true => assert_eq!(send("EXEC").await?, Reply::Array(vec![Reply::Number(count)])),
+            false => assert_eq!(reply, Reply::Number(count)),
         }
-        let reply = send("EXEC").await?;
-        assert_eq!(reply, Reply::Array(vec![Reply::Number(count)]));
     }
     None
 }

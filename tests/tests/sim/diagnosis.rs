@@ -7,6 +7,7 @@ use hyper::Method;
 use kvasir_admin_api::Top;
 use kvasir_admin_api::top::TimeSpent;
 use kvasir_storage::disk::memory::Crash;
+use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::sim::run;
 
 use crate::database::{Database, sleep_secs};
@@ -14,8 +15,10 @@ use crate::latency::delay_all_links;
 use crate::redis_lists::cluster;
 
 async fn top(db: &Database, host: usize) -> Top {
-    let response =
-        db.admin(host, Method::GET, "/v1/top?limit=128", None).await.expect("a response");
+    let mut request = HttpRequest::new(Method::GET, "/v1/top?limit=128");
+    request.headers.push(("host", "localhost".to_owned()));
+    let (client, address) = (db.client(Duration::from_secs(2)), format!("n{host}:9098"));
+    let response = client.send(&address, request).await.expect("a response");
     assert!(!response.text().contains("secret"), "{}", response.text());
     serde_json::from_str(&response.text()).expect("a report")
 }
@@ -93,8 +96,15 @@ fn time_is_charged_to_the_disk_the_peer_the_lease_or_the_queue() {
         assert!(spent_on(db, "queue").await[0].queue_ms > 20.0);
 
         db.pipeline(0, &["MULTI", "SET queued secret", "EXEC"].map(str::to_owned)).await;
+        db.pipeline(0, &["HLEN h", "HGETALL h", "DBSIZE"].map(str::to_owned)).await;
         let log = db.command(0, "SLOWLOG GET -1").await;
-        for part in ["EXEC queued (peer ", "RPUSH queue (", "HTTP PUT b disk (disk: "] {
+        for part in [
+            "EXEC queued (+1 more) (peer ",
+            "HGETALL h (+1 more)",
+            "DBSIZE (peer ",
+            "RPUSH queue (",
+            "HTTP PUT b disk (disk: ",
+        ] {
             assert!(log.contains(part) && !log.contains("secret"), "{part}: {log}");
         }
     });
@@ -129,6 +139,8 @@ fn waiting_on_purpose_is_not_slow_and_the_log_is_bounded() {
 fn largest_keys_follow_changes_and_are_found_again_after_a_restart() {
     run(async {
         let mut db = cluster(3, &["storage.flush_age=5s"]).await;
+        db.for_each_number(0, 130, &format!("SET expired# {} EX 1", "x".repeat(8_000))).await;
+        sleep_secs(3).await;
         for number in 0..140 {
             db.command(0, &format!("SET k{number} {}", "x".repeat(5_000 + 10 * number))).await;
         }

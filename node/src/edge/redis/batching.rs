@@ -97,7 +97,7 @@ pub(super) struct PipelineResults {
     /// The number of waves in which that happened.
     pub timeouts: usize,
     /// The command that ended the longest wave.
-    pub slowest: (Duration, usize),
+    slowest: (Duration, usize),
 }
 
 struct CommandState {
@@ -232,7 +232,13 @@ fn complete_key(
         }
         client.pending_keys -= 1;
         if let Some((results, reply)) = client.waiting.take_if(|_| client.pending_keys == 0) {
-            let (last, waits) = (origins[0].command, waits::current());
+            // The commands on a key end together, so blame the one that has the most to do.
+            let effort = |index: &usize| {
+                (results.commands[*index].is_costly, results.commands[*index].writes)
+            };
+            let last =
+                origins.iter().rev().map(|origin| origin.command).max_by_key(effort).unwrap_or(0);
+            let waits = waits::current();
             let _ = reply.send(FinishedWave { results, last, waits, began });
         }
     }
@@ -323,12 +329,21 @@ impl PipelineResults {
         *failed = failed.take().filter(CommandFailure::may_be_stored).or(Some(failure));
     }
 
-    pub async fn reply(self, replies: &mut Vec<RedisReply>, costly: &mut CostlyReplies<'_>) {
+    /// Returns the time of the slowest command, and the index of its reply.
+    pub async fn reply(
+        self,
+        replies: &mut Vec<RedisReply>,
+        costly: &mut CostlyReplies<'_>,
+    ) -> (Duration, usize) {
+        let mut slowest = (self.slowest.0, replies.len() + self.slowest.1);
         replies.reserve(self.commands.len());
         for command in self.commands {
             replies.push(if command.is_costly && command.failure.is_none() {
                 let results = command.results.into_iter().flatten().collect();
-                costly.build(command.into_reply, results, command.writes).await
+                let began = Instant::now();
+                let reply = costly.build(command.into_reply, results, command.writes).await;
+                slowest = slowest.max((began.elapsed(), replies.len()));
+                reply
             } else {
                 command.into_reply()
             });
@@ -336,6 +351,7 @@ impl PipelineResults {
                 pause().await;
             }
         }
+        slowest
     }
 }
 

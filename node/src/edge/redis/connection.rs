@@ -12,12 +12,12 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, Sleep, sleep, timeout, timeout_at};
 
-use super::codec::{CommandReader, ProtocolError, READ_BYTES, RedisReply};
-use super::migration::{Activity, IDLE_MAX, ParkedSession};
+use super::codec::{CommandReader, READ_BYTES, RedisReply};
+use super::migration::{Activity, CommandGroup, IDLE_MAX, ParkedSession};
 use super::reply_buffer::ReplyBuffer;
 use super::run::RedisPort;
 use super::session::Session;
@@ -104,6 +104,8 @@ pub(super) struct Connection<'a, S> {
     activity: Activity,
     /// Set at a host, which an idle connection leaves.
     idle_timer: Option<Pin<Box<Sleep>>>,
+    /// Commands that a host leaves to the worker that accepted the connection.
+    deferred: Option<CommandGroup>,
 }
 
 impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
@@ -126,6 +128,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             backlog: None,
             activity: Activity::default(),
             idle_timer: None,
+            deferred: None,
         }
     }
 
@@ -136,12 +139,16 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         parked: IdleConnection<S, ParkedSession>,
         remote: Rc<RemoteClient>,
     ) -> Self {
-        let IdleConnection { stream, since, session: ParkedSession { settings, reader, input } } =
-            parked;
+        let IdleConnection {
+            stream,
+            since,
+            session: ParkedSession { settings, reader, input, deferred },
+        } = parked;
         let age = InputAge::resume(port.gate.pressure().suspensions.clone(), since);
         Self {
             reader,
             input,
+            deferred,
             age,
             ..Self::new(port, limits, stream, Session::resume(settings, remote))
         }
@@ -153,8 +160,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     }
 
     pub fn park(self) -> IdleConnection<S, ParkedSession> {
-        let Self { stream, session, reader, input, age, .. } = self;
-        let session = ParkedSession { settings: session.into_settings(), reader, input };
+        let Self { stream, session, reader, input, deferred, age, .. } = self;
+        let session = ParkedSession { settings: session.into_settings(), reader, input, deferred };
         IdleConnection { stream, since: age.since(), session }
     }
 
@@ -171,7 +178,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
     }
 
     fn can_park(&self) -> bool {
-        let is_waiting = self.flushed && !self.has_commands && !self.input_ended;
+        let is_waiting =
+            self.flushed && (self.deferred.is_some() || !self.has_commands) && !self.input_ended;
         is_waiting && matches!(self.mode, InputMode::Serving) && self.session.can_move()
     }
 
@@ -212,9 +220,21 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 }
                 continue;
             }
-            let is_idle = self.flushed && self.input.is_empty() && !self.reader.is_mid_command();
+            let is_idle = self.deferred.is_none()
+                && self.flushed
+                && self.input.is_empty()
+                && !self.reader.is_mid_command();
             if is_idle {
                 self.session.mark_caught_up();
+            }
+            if self.can_park()
+                && let Some(destination) = destination(self.activity.is_busy())
+                && self.age.is_fresh()
+                && !*is_draining.borrow()
+            {
+                return Ok(Some(destination));
+            } else if self.deferred.is_some() {
+                continue;
             }
             let is_over = (is_drained || !matches!(self.mode, InputMode::Serving)) && is_idle;
             if is_over
@@ -223,13 +243,6 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 self.session.end_subscriptions(self.port);
                 let _ = timeout(LINGER, self.close()).await;
                 return Ok(None);
-            }
-            if self.can_park()
-                && let Some(destination) = destination(self.activity.is_busy())
-                && self.age.is_fresh()
-                && !*is_draining.borrow()
-            {
-                return Ok(Some(destination));
             }
             tokio::select! {
             biased;
@@ -261,15 +274,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         match &mut self.mode {
             InputMode::Serving if self.session.blocked.is_some() => self.serve_blocked(),
             InputMode::Serving if may_reply => {
-                let (commands, fault) = next_commands(&mut self.reader, &mut self.input);
-                let count = commands.len();
-                self.has_commands = count > 0;
+                let Some((commands, fault)) = self.next_group() else { return false };
+                self.has_commands = !commands.is_empty();
                 if self.has_commands {
                     self.age.stop_watching();
                     self.command_started = None;
                     self.session.handle_pipeline(self.port, commands, &mut self.out).await;
                 }
-                self.activity.record(count, self.out.unsent().max(self.reader.declared_bytes()));
+                self.activity.record_bytes(self.out.unsent().max(self.reader.declared_bytes()));
                 if fault.is_none() && !self.session.should_close && self.may_push() {
                     self.session.push_messages(self.port, &mut self.out, UNSENT_PUSH_MAX_BYTES);
                 }
@@ -305,6 +317,24 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             InputMode::Closing => self.input.clear(),
         }
         self.out.unsent() > before
+    }
+
+    /// Returns `None` if the connection should first try to leave its host.
+    fn next_group(&mut self) -> Option<CommandGroup> {
+        if self.deferred.is_some() {
+            return self.deferred.take();
+        }
+        let group = next_commands(&mut self.reader, &mut self.input);
+        self.activity.record_commands(&group.0);
+        if self.idle_timer.is_some()
+            && !self.activity.is_busy()
+            && self.flushed
+            && !group.0.is_empty()
+        {
+            self.deferred = Some(group);
+            return None;
+        }
+        Some(group)
     }
 
     fn serve_blocked(&mut self) {
@@ -513,10 +543,7 @@ fn transfer_allowance(bytes: usize) -> Duration {
 }
 
 /// Parses one group of complete commands. Also returns the protocol error that ended it, if any.
-fn next_commands(
-    reader: &mut CommandReader,
-    input: &mut BytesMut,
-) -> (Vec<Vec<Bytes>>, Option<ProtocolError>) {
+fn next_commands(reader: &mut CommandReader, input: &mut BytesMut) -> CommandGroup {
     let (mut commands, mut args) = (Vec::new(), 0);
     while commands.len() < GROUP_COMMANDS_MAX && args < GROUP_ARGS_MAX {
         match reader.next_command(input) {

@@ -174,37 +174,36 @@ impl RedisPort {
         let (completed, op_results) = self.read_from_cache(&bucket, &commands, reply_bytes);
         let (mut replies, mut op_results) =
             (Vec::with_capacity(commands.len()), op_results.into_iter());
+        let mut slowest = (Duration::ZERO, 0);
         for CommandPlan { steps, build_reply: reply } in commands.drain(..completed) {
             let op_results = op_results.by_ref().take(steps.len()).collect();
             replies.push(match is_costly(&steps) {
-                true => costly.build(reply, op_results, false).await,
+                true => {
+                    let began = Instant::now();
+                    let reply = costly.build(reply, op_results, false).await;
+                    slowest = slowest.max((began.elapsed(), replies.len()));
+                    reply
+                }
                 false => reply(op_results),
             });
         }
-        let mut slowest = 0;
+
         if !commands.is_empty() {
             let (results, steps) = PipelineResults::from_plans(commands, reply_bytes);
             let results =
                 self.run_waves((database, arrived), (steps, Submission::Pipeline), results).await;
             if let Some(results) = results {
-                slowest = completed + results.slowest.1;
-                results.reply(&mut replies, &mut costly).await;
+                slowest = slowest.max(results.reply(&mut replies, &mut costly).await);
             }
         }
         // Replies are missing if the batch's task ended early. Their outcome is unknown.
         replies.resize_with(count - refused.len(), || RequestError::unexpected_reply(true).into());
-        if refused.is_empty() {
-            return (replies, slowest);
+        let mut slowest = slowest.1;
+        for (index, error) in refused {
+            slowest += usize::from((index..replies.len()).contains(&slowest));
+            replies.insert(index, error);
         }
-        refused.iter().for_each(|(index, _)| slowest += usize::from(*index <= slowest));
-        let (mut done, mut refused) = (replies.into_iter(), refused.into_iter().peekable());
-        let reply = |at| {
-            refused
-                .next_if(|(index, _)| *index == at)
-                .map(|(_, error)| error)
-                .or_else(|| done.next())
-        };
-        ((0..count).filter_map(reply).collect(), slowest.min(count - 1))
+        (replies, slowest)
     }
 
     /// Runs steps in waves (see [`order`]). Returns `None` if their results were lost.

@@ -5,7 +5,7 @@ mod metrics;
 mod modes;
 mod repairs;
 pub mod report;
-mod top;
+pub mod top;
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -11,7 +11,7 @@ use kvasir_core::usage::Visibility;
 use tokio::time::{Instant, timeout_at};
 
 use crate::peer::{Peers, Request, ScriptRequest};
-use crate::replica::{ClusterView, Replica};
+use crate::replica::ClusterView;
 use crate::shared::NodeContext;
 
 /// Less than the command line gives each of three servers by default.
@@ -45,12 +45,13 @@ pub async fn report(shared: &NodeContext, peers: &Peers) -> TopReport {
                 spent: entry.time_spent(),
                 client: Some(entry.client),
                 count: 1,
+                other_commands: entry.others,
             }
         });
     let lists = Top {
         nodes: Vec::new(),
         hot_keys: hot.collect(),
-        large_keys: large_keys(replica, document),
+        large_keys: large_keys(shared),
         slow_requests: slow.collect(),
     };
     TopReport { requests, round_trips_ms, lists: lists.first(LIMIT_MAX) }
@@ -60,14 +61,21 @@ fn millis(duration: Duration) -> f64 {
     duration.as_micros() as f64 / 1_000.0
 }
 
-fn large_keys(replica: &Replica, document: &Document) -> Vec<LargeKey> {
+/// Forgets expired and cleared records, which would keep live ones out of the largest.
+pub fn prune_largest(NodeContext { replica, views, .. }: &NodeContext) {
+    let Some(formed) = views.load().formed.clone() else { return };
+    let document = formed.ring.document();
     let now = Visibility::Until { expires_ms: replica.key_now_ms(), ttl_ms: u64::MAX };
-    let sizes = replica.usage().largest.list(|key, summary| {
+    replica.usage().largest.retain(|key, summary| {
         let keeps_siblings = document.settings(key.bucket()).mode == Mode::Siblings;
         let visibility = if keeps_siblings { summary.any } else { summary.latest };
         visibility > now && summary.incarnation >= replica.incarnation(key.bucket())
     });
-    let keys = sizes.into_iter().map(|(key, bytes)| LargeKey {
+}
+
+fn large_keys(shared: &NodeContext) -> Vec<LargeKey> {
+    prune_largest(shared);
+    let keys = shared.replica.usage().largest.list().into_iter().map(|(key, bytes)| LargeKey {
         name: KeyName::new(key.bucket(), key.key()),
         stored_bytes: bytes as u64,
     });

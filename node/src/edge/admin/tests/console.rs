@@ -299,6 +299,7 @@ pub(super) fn member_report() -> MemberReport {
             duration_ms,
             spent,
             count: 1,
+            other_commands: 0,
         });
     }
     MemberReport { id, machine: String::new(), report: Ok(report) }

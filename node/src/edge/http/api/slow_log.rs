@@ -34,6 +34,18 @@ impl Api {
             _ => Default::default(),
         };
         let (command, client, waits) = (operation.name(), remote.address.clone(), waits::take());
-        log.add(SlowEntry { api: "http", command, bucket, key, client, began, duration, waits });
+        let (others, client_name) = Default::default();
+        log.add(SlowEntry {
+            api: "http",
+            command,
+            others,
+            client_name,
+            bucket,
+            key,
+            client,
+            began,
+            duration,
+            waits,
+        });
     }
 }

@@ -40,6 +40,7 @@ use crate::time_slice::pause;
 use blocking::Blocked;
 
 pub use settings::Settings;
+use slow_log::Company;
 
 /// A command that can be queued for `EXEC`.
 enum QueuedCommand {
@@ -156,7 +157,7 @@ impl Session {
                     self.flush_published(port, &mut published, out, stats).await;
                     self.run_pending(port, &mut pending, out, stats).await;
                     Box::pin(self.pop(port, (name, args, &pop), out, stats)).await;
-                    self.log_if_slow(port, args, None, stats);
+                    self.log_if_slow(port, args, Company::default(), stats);
                     continue;
                 }
                 Ok(ParsedCommand::Script(command)) => {
@@ -196,7 +197,7 @@ impl Session {
         out: &mut ReplyBuffer,
         stats: &mut PipelineStats<'_>,
     ) {
-        let transaction_key = self.transaction_key(args);
+        let transaction = self.transaction_of(args);
         let reply = match (parsed, &mut self.queue) {
             (Err(reply), queue) => {
                 self.transaction_aborted |= queue.is_some();
@@ -223,7 +224,7 @@ impl Session {
         };
         stats.completed_as(args.first().map_or(b"", |name| name), operation, &reply);
         self.write_reply(operation, &reply, out, stats);
-        self.log_if_slow(port, args, transaction_key, stats);
+        self.log_if_slow(port, args, transaction, stats);
     }
 
     /// Awaits the pending `PUBLISH` commands and writes their replies.
@@ -238,7 +239,7 @@ impl Session {
             let reply = Box::pin(pubsub::publish_reply(published)).await;
             stats.completed_as(b"publish", Operation::Other, &reply);
             self.write_reply(Operation::Other, &reply, out, stats);
-            self.log_if_slow(port, &[Bytes::from_static(b"publish")], None, stats);
+            self.log_if_slow(port, &[Bytes::from_static(b"publish")], Company::default(), stats);
         }
     }
 
@@ -271,7 +272,8 @@ impl Session {
                 stats.completed_as(&args[0], operation, reply);
                 self.write_reply(operation, reply, out, stats);
             }
-            self.log_if_slow(port, commands[slowest], None, stats);
+            let company = Company { others: commands.len() - 1, first_key: None };
+            self.log_if_slow(port, commands[slowest], company, stats);
             commands.clear();
         }
     }

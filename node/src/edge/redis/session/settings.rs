@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::Session;
 use crate::edge::redis::watch::{FailedWatches, Watch};
@@ -16,6 +17,7 @@ pub struct Settings {
     name: Bytes,
     watch: Option<Watch>,
     failed_watches: FailedWatches,
+    arrived: Instant,
 }
 
 impl Session {
@@ -44,7 +46,7 @@ impl Session {
             subscriber: _,
             blocked: _,
             should_close: _,
-            arrived: _,
+            arrived,
         } = self;
         Settings {
             id,
@@ -54,13 +56,15 @@ impl Session {
             name,
             watch,
             failed_watches,
+            arrived,
         }
     }
 
     pub fn resume(settings: Settings, remote: Rc<RemoteClient>) -> Self {
-        let Settings { id, credential, resp3, database, name, watch, failed_watches } = settings;
+        let Settings { id, credential, resp3, database, name, watch, failed_watches, arrived } =
+            settings;
         let mut new = Self::new(id, remote);
         new.client_auth.credential = credential;
-        Self { resp3, database, name, watch, failed_watches, ..new }
+        Self { resp3, database, name, watch, failed_watches, arrived, ..new }
     }
 }

@@ -14,6 +14,7 @@ use crate::edge::redis::stats::PipelineStats;
 use crate::edge::redis::table::find;
 
 const GET_DEFAULT: usize = 10;
+const NAME_MAX_BYTES: usize = 128;
 const HELP: [&str; 4] = [
     "SLOWLOG <subcommand> concerns this node; `kvasir top` covers the cluster. Subcommands:",
     "GET [<count>]: the newest slow requests and where their time went; 10 by default, -1 for all.",
@@ -21,13 +22,27 @@ const HELP: [&str; 4] = [
     "RESET: forget them.",
 ];
 
+/// The commands that ran together with a logged one.
+#[derive(Default)]
+pub(super) struct Company {
+    pub others: usize,
+    /// Of a transaction, with its database.
+    pub first_key: Option<(u8, Bytes)>,
+}
+
 impl Session {
-    /// For `EXEC`, returns the first key of the transaction with its database.
-    pub(super) fn transaction_key(&self, args: &[Bytes]) -> Option<(u8, Bytes)> {
-        args.first().filter(|name| name.eq_ignore_ascii_case(b"exec"))?;
-        let queued = self.queue.iter().flatten().map(|(queued, _)| queued);
-        let mut in_database = queued.take_while(|queued| queued.name() != "select");
-        Some((self.database, in_database.find_map(|queued| queued.keys().next())?.clone()))
+    /// Describes the transaction, if `args` is its `EXEC`.
+    pub(super) fn transaction_of(&self, args: &[Bytes]) -> Company {
+        let is_exec = args.first().is_some_and(|name| name.eq_ignore_ascii_case(b"exec"));
+        let Some(queue) = self.queue.as_ref().filter(|_| is_exec) else {
+            return Company::default();
+        };
+        let mut in_database = queue.iter().take_while(|(queued, _)| queued.name() != "select");
+        let first_key = in_database.find_map(|(queued, _)| queued.keys().next());
+        Company {
+            others: queue.len(),
+            first_key: first_key.map(|key| (self.database, key.clone())),
+        }
     }
 
     /// Called when a command has ended. Of those that ran together, `args` is the slowest.
@@ -35,7 +50,7 @@ impl Session {
         &self,
         port: &RedisPort,
         args: &[Bytes],
-        transaction_key: Option<(u8, Bytes)>,
+        Company { others, first_key }: Company,
         stats: &mut PipelineStats<'_>,
     ) {
         let (log, waits) = (&port.stats.requests.slow_log, waits::take());
@@ -47,13 +62,14 @@ impl Session {
             // With an argument missing, a value could be in the place of the key.
             let is_valid = command.accepts_arg_count(args.len());
             let own_key = command.keys_of(args).first().copied().filter(|_| is_valid).cloned();
-            let (database, key) =
-                transaction_key.unwrap_or((self.database, own_key.unwrap_or_default()));
+            let (database, key) = first_key.unwrap_or((self.database, own_key.unwrap_or_default()));
             let (bucket, key) = (bucket(database).to_vec(), key.to_vec());
             let (command, client) = (command.name, self.client_auth.address().to_owned());
             log.add(SlowEntry {
                 api: "redis",
                 command,
+                others,
+                client_name: self.name[..self.name.len().min(NAME_MAX_BYTES)].to_vec(),
                 bucket,
                 key,
                 client,
@@ -108,6 +124,9 @@ fn describe(id: u64, entry: SlowEntry, now_ms: u64) -> RedisReply {
     let command = entry.command.to_ascii_uppercase().into_bytes();
     let spent = format!("({})", entry.time_spent()).into_bytes();
     let words = match entry.api {
+        "redis" if entry.others > 0 => {
+            vec![command, entry.key, format!("(+{} more)", entry.others).into_bytes(), spent]
+        }
         "redis" => vec![command, entry.key, spent],
         _ => vec![b"HTTP".to_vec(), command, entry.bucket, entry.key, spent],
     };
@@ -119,6 +138,6 @@ fn describe(id: u64, entry: SlowEntry, now_ms: u64) -> RedisReply {
         RedisReply::Number(entry.duration.as_micros() as i64),
         RedisReply::List(words.map(|word| RedisReply::Bytes(word.into())).collect()),
         RedisReply::text(entry.client),
-        RedisReply::text(""),
+        RedisReply::Bytes(entry.client_name.into()),
     ])
 }
