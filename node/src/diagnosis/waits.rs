@@ -57,6 +57,7 @@ impl Waits {
         micros(now - since)
     }
 
+    #[inline(always)]
     fn add(&mut self, cause: Cause, us: u32) {
         let sum = match cause {
             Cause::Queue => &mut self.queue_us,
@@ -73,7 +74,8 @@ impl Waits {
 }
 
 fn micros(duration: Duration) -> u32 {
-    duration.as_micros().try_into().unwrap_or(u32::MAX)
+    let seconds = u32::try_from(duration.as_secs()).unwrap_or(u32::MAX);
+    seconds.saturating_mul(1_000_000).saturating_add(duration.subsec_micros())
 }
 
 /// Gives `work` its own [`Waits`].
@@ -107,17 +109,18 @@ pub async fn on<T>(cause: Cause, work: impl Future<Output = T>) -> T {
 pub fn inherit(batch: &Waits, began: Instant, since: Instant) {
     CURRENT.with_borrow_mut(|waits| {
         let mut left = waits.claim(since, batch.until.unwrap_or(began).max(since));
-        let peer = batch.slowest_peer.map(|(_, node)| (Cause::Peer(node), batch.peer_us));
-        // A request can join a batch that already waits for its lease, so that is cut short first.
-        let others = [
-            (Cause::Disk, batch.disk_us),
-            (Cause::Queue, batch.queue_us.saturating_add(micros(began - since))),
-            (Cause::Lease, batch.lease_us),
-        ];
-        for (cause, us) in peer.into_iter().chain(others) {
+        let mut charge = |cause, us: u32| {
             waits.add(cause, us.min(left));
             left = left.saturating_sub(us);
-        }
+        };
+        charge(
+            batch.slowest_peer.map_or(Cause::Peers, |(_, node)| Cause::Peer(node)),
+            batch.peer_us,
+        );
+        charge(Cause::Disk, batch.disk_us);
+        charge(Cause::Queue, batch.queue_us.saturating_add(micros(began - since)));
+        // A request can join a batch that already waits for its lease, so that is cut short first.
+        charge(Cause::Lease, batch.lease_us);
     });
 }
 

@@ -124,9 +124,10 @@ impl CommandBatcher {
         bucket: &Bytes,
         (wave, atomic_keys): (impl ExactSizeIterator<Item = KeyStep>, &HashSet<Bytes>),
         results: PipelineResults,
-        deadline: Instant,
+        since: Instant,
+        timeout: Duration,
     ) -> Option<PipelineResults> {
-        let ((reply, done), since) = (oneshot::channel(), Instant::now());
+        let (reply, done) = oneshot::channel();
         let waiting = (PipelineResults { timed_out: false, ..results }, reply);
         self.batcher.submit(
             wave,
@@ -134,14 +135,16 @@ impl CommandBatcher {
             || PendingBatch {
                 owner: self.clone(),
                 bucket: bucket.clone(),
-                deadline,
+                deadline: since + timeout,
                 batch: Batch::default(),
             },
             |pending, wave| pending.batch.add(wave, atomic_keys, waiting),
         );
         let FinishedWave { mut results, last, waits, began } = done.await.ok()?;
         waits::inherit(&waits, began, since);
-        results.slowest = results.slowest.max((since.elapsed(), last));
+        if results.commands.len() > 1 {
+            results.slowest = results.slowest.max((since.elapsed(), last));
+        }
         Some(results)
     }
 }

@@ -231,14 +231,15 @@ impl RedisPort {
                 break;
             }
             let writes = steps.as_slice()[..length].iter().any(|step| !step.step.is_read_only());
-            let (wave, deadline) = (steps.by_ref().take(length), self.deadline());
+            let (wave, now) = (steps.by_ref().take(length), Instant::now());
             if writes && let Err(overdue) = self.check_timely(arrived) {
                 wave.for_each(|step| {
                     results.fail(step.origin.0, CommandFailure::Rejected(overdue.into()))
                 });
                 continue;
             }
-            results = self.batcher.run(bucket, (wave, &atomic_keys), results, deadline).await?;
+            results =
+                self.batcher.run(bucket, (wave, &atomic_keys), results, now, self.timeout).await?;
             results.timeouts += usize::from(results.timed_out);
         }
         Some(results)
