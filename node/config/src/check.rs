@@ -58,9 +58,7 @@ impl Config {
             return invalid("http.origins", reason);
         }
         self.validate_bounds()?;
-        if self.slow_log.entries > 4_096 {
-            return invalid("slow_log.entries", "must be at most 4096".to_string());
-        }
+
         if let Err(error) = tracing_subscriber::EnvFilter::try_new(&self.log.filter) {
             return invalid("log.filter", format!("{error}: try info or info,kvasir::peer=debug"));
         }
@@ -124,11 +122,14 @@ impl Config {
         ] {
             least(field, value.as_millis(), 1, "1ms")?;
         }
-        if self.workers.count > 1_024 {
-            return Err(ConfigError::Invalid {
-                field: "workers.count".to_string(),
-                reason: "must be at most 1024".to_string(),
-            });
+        for (field, value, max) in [
+            ("workers.count", u64::from(self.workers.count), 1_024),
+            ("slow_log.entries", self.slow_log.entries.into(), 4_096),
+        ] {
+            if value > max {
+                let reason = format!("must be at most {max}");
+                return Err(ConfigError::Invalid { field: field.to_string(), reason });
+            }
         }
         Ok(())
     }

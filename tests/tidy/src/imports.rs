@@ -11,17 +11,18 @@ type ImportRule = (&'static str, &'static [&'static str]);
 /// other except as listed.
 const CORE: &[ImportRule] = &[
     ("date", &[]),
+    ("invariants", &[]),
     ("id", &[]),
     ("limits", &[]),
     ("flow", &[]),
     ("access", &[]),
-    ("version", &["id", "limits"]),
+    ("version", &["id", "invariants", "limits"]),
     ("redis", &["access", "limits", "version"]),
     ("atomic", &["redis", "version"]),
     ("ring", &["id", "limits", "version", "quorum"]),
     ("consensus", &["id", "limits", "ring"]),
     ("gossip", &["id", "limits", "version", "ring", "reclaim"]),
-    ("quorum", &["id", "limits"]),
+    ("quorum", &["id", "invariants", "limits"]),
     ("hinted_handoff", &["id", "ring"]),
     ("list", &["id", "limits", "version"]),
     ("merkle", &["id", "ring", "version"]),
@@ -260,6 +261,8 @@ const NODE: &[ImportRule] = &[
     (
         "serve",
         &[
+            "diagnosis",
+            "edge/connection_migration",
             "world",
             "remote",
             "tls",
@@ -323,6 +326,7 @@ const CONFIG: &[ImportRule] = &[
     ("security", &[]),
     ("units", &[]),
     ("redis", &[]),
+    ("slow_log", &[]),
     ("check", &[]),
     ("fault_injection", &[]),
     ("load", &[]),
@@ -372,6 +376,7 @@ const CLI: &[ImportRule] = &[
     ),
     ("pages", &["failure", "owners", "client", "values"]),
     ("repair", &["failure", "output", "client", "cluster"]),
+    ("top", &["cluster", "failure", "output"]),
     ("export", &["failure", "owners", "output", "client", "pages", "progress", "state_file"]),
     (
         "backup",
