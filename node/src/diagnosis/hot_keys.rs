@@ -2,7 +2,7 @@
 //!
 //! Workers sample requests at random intervals, since a fixed one could fall in step with a client's
 //! loop. Samples are counted by the Misra-Gries algorithm, which misses at most a share of
-//! 1/[`COUNTERS`] of all samples for each key.
+//! 1/`COUNTERS` of all samples for each key.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};

@@ -2,7 +2,8 @@
 //!
 //! Under light load, [`WorkerPacking`] selects some workers as *hosts*. The other workers migrate
 //! their busy connections to a host, which can then process requests in larger batches. A
-//! connection migrates only between requests, and takes along its session `T`, if its protocol has one.
+//! connection migrates only between requests, and takes along its session `T`, if its protocol has
+//! one.
 //!
 //! The connection still counts towards the limit of the worker that accepted it, and returns there
 //! when it goes idle, carries a large transfer, or packing ends. A host accepts few migrated

@@ -1,10 +1,10 @@
 //! Accepts, serves and drains the connections of one listener.
 //!
 //! Each connection is a task on the worker that accepted it, which may migrate it to another
-//! ([`crate::edge::connection_migration`]). Draining stops accepting, lets requests in flight finish, and
-//! closes whatever remains after a grace period. Idle connections are closed at once, except
-//! recently used ones: their client may be sending a request right now and would never learn its
-//! outcome. Such a request is still served, with `Connection: close`.
+//! ([`crate::edge::connection_migration`]). Draining stops accepting, lets requests in flight
+//! finish, and closes whatever remains after a grace period. Idle connections are closed at once,
+//! except recently used ones: their client may be sending a request right now and would never learn
+//! its outcome. Such a request is still served, with `Connection: close`.
 //!
 //! Only HTTP/1.1 is supported, to keep the surface for flooding attacks small.
 

@@ -245,9 +245,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 return Ok(None);
             }
             tokio::select! {
-            biased;
-            waited = self.wait() => waited?,
-            () = &mut drained, if is_idle => return Ok(None), }
+                biased;
+                waited = self.wait() => waited?,
+                () = &mut drained, if is_idle => return Ok(None),
+            }
         }
     }
 
