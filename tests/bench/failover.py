@@ -26,7 +26,7 @@ from harness import BASE_PORT, argument_parser, median_and_range, positive, prin
 
 CLIENTS, RATE, VALUE_BYTES = 12, 100, 200
 # In seconds. The first three count from the fault.
-START, HEAL, END, BACKOFF, RECOVERY_TIMEOUT, CHART_STEP = -3, 10, 14, 0.05, 60, 0.5
+START, HEAL, END, BACKOFF, WAIT_MAX, CHART_STEP = -3, 10, 14, 0.05, 60, 0.5
 FAULTS = ("killed", "frozen", "cut-off")
 SYSTEMS = {"kvasir": "Kvasir", "synced": "Valkey, synced", "defaults": "Valkey, defaults", "etcd": "etcd"}
 
@@ -43,7 +43,7 @@ class Client:
         self.connection, self.retries = None, 0
 
     async def retry(self, operation, *arguments):
-        deadline = time.monotonic() + RECOVERY_TIMEOUT
+        deadline = time.monotonic() + WAIT_MAX
         for attempt in itertools.count():
             try:
                 async with asyncio.timeout(self.timeout):
@@ -51,7 +51,7 @@ class Client:
                     return await operation(self.connection, *arguments)
             except (OSError, EOFError) as error:
                 if time.monotonic() > deadline:
-                    raise RuntimeError(f"{type(self.cluster).__name__} did not serve for {RECOVERY_TIMEOUT} s: {error!r}") from None
+                    raise RuntimeError(f"{type(self.cluster).__name__} did not serve for {WAIT_MAX} s: {error!r}") from None
             self.close()
             self.endpoint += 1
             self.retries += 1
@@ -113,7 +113,7 @@ class Run:
         await asyncio.gather(*map(self.read_back, range(CLIENTS)))
 
     async def read_back(self, number):
-        with contextlib.closing(Client(self.cluster, number, RECOVERY_TIMEOUT / 10)) as client:
+        with contextlib.closing(Client(self.cluster, number, WAIT_MAX / 10)) as client:
             for write in self.writes[number::CLIENTS]:
                 if await client.retry(self.cluster.read, write.key) != value_of(write.key):
                     self.lost += 1
