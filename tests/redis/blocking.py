@@ -5,7 +5,6 @@ and when owners are killed. Argument: the program.
 import os
 import random
 import signal
-import subprocess
 import sys
 import threading
 import time
@@ -14,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
 import redis
-from locks import PATIENCE, Cluster
+from cluster import PATIENCE, Cluster
 from redis.backoff import NoBackoff
 from redis.retry import Retry
 
@@ -82,7 +81,6 @@ def traffic(name, nodes):
 
 
 def run(cluster):
-    cluster.expect("nodes are ready")
     for node in range(NODES):
         client(node).llen(KEYS[0])
     with ThreadPoolExecutor(RACERS) as pool:
@@ -105,10 +103,5 @@ def run(cluster):
 
 
 if __name__ == "__main__":
-    words = ["dev", "--nodes", str(NODES), "--n", "3", "--base-port", str(PORT), "--set", "workers.count=2"]
-    cluster = Cluster("kvasir dev", [sys.argv[1], *words], stderr=subprocess.STDOUT)
-    try:
+    with Cluster(sys.argv[1], NODES, PORT, "--set", "workers.count=2") as cluster:
         run(cluster)
-    finally:
-        cluster.child.terminate()
-        cluster.child.wait()

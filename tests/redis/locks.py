@@ -8,55 +8,18 @@ lock `lost`, or null. Times are milliseconds of the program's own clock.
 
 import argparse
 import json
-import queue
-import subprocess
 import sys
-import threading
 import time
+from contextlib import ExitStack
 from pathlib import Path
+
+from cluster import PATIENCE, Cluster, Process
 
 NODES = 3
 TTL = 1000
 # Mostly short, for many handovers. One holder in twenty outlasts its TTL, so the lock also changes hands by expiring.
 # That one comes early, since a node is killed as a turn begins and should take a held lock with it.
 HOLDS = [5, TTL + 50] + [5] * 9 + [200] + [5] * 8
-# Seconds for a phase or a console command. Only a failure takes that long.
-PATIENCE = 60
-
-
-class Process:
-    """A child whose output is read as it comes."""
-
-    def __init__(self, name, command, **options):
-        self.name, self.lines = name, queue.SimpleQueue()
-        self.child = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, **options)
-        threading.Thread(target=self.read, daemon=True).start()
-
-    def read(self):
-        for line in self.child.stdout:
-            self.lines.put(line)
-        self.lines.put(None)
-
-    def line(self, deadline, awaited):
-        try:
-            line = self.lines.get(timeout=max(0, deadline - time.monotonic()))
-        except queue.Empty:
-            sys.exit(f"{self.name}: waited {PATIENCE} s for {awaited}")
-        if line is None:
-            sys.exit(f"{self.name} exited with {self.child.wait()} before {awaited}")
-        return line
-
-
-class Cluster(Process):
-    def expect(self, text, patience=PATIENCE):
-        deadline = time.monotonic() + patience
-        while text not in (line := self.line(deadline, f"`{text}`")):
-            if line.startswith("error:") or " exited with " in line:
-                sys.exit(f"{self.name}: {line}")
-
-    def order(self, command, reply, patience=PATIENCE):
-        print(command, file=self.child.stdin, flush=True)
-        self.expect(reply, patience)
 
 
 class Library(Process):
@@ -107,22 +70,16 @@ def main():
     if not programs:
         parser.error(f"{arguments.programs} is empty")
     ports = [arguments.base_port + 300 + node for node in range(NODES)]
-    command = [arguments.kvasir, "dev", "--nodes", str(NODES), "--base-port", str(arguments.base_port)]
-    cluster, libraries = Cluster("kvasir dev", command, stderr=subprocess.STDOUT), []
-    try:
-        cluster.expect("nodes are ready")
-        libraries += [Library(program, ports) for program in programs]
+    with Cluster(arguments.kvasir, NODES, arguments.base_port) as cluster, ExitStack() as inputs:
+        libraries = [Library(program, ports) for program in programs]
+        for library in libraries:
+            inputs.enter_context(library.child.stdin)
         phase(libraries, ports, "with all nodes up")
         for node, port in enumerate(ports):
             cluster.order(f"kill {node}", f"node {node} was killed")
             phase(libraries, [other for other in ports if other != port], f"with node {node} down")
             cluster.order(f"start {node}", f"node {node} is ready")
             phase(libraries, ports, f"after node {node} was restarted")
-    finally:
-        for library in libraries:
-            library.child.stdin.close()
-        cluster.child.terminate()
-        cluster.child.wait()
     for library in libraries:
         print(f"{library.name} had one holder at a time in {len(library.holds)} acquisitions, while each node was killed")
 

@@ -12,7 +12,7 @@ import zlib
 from concurrent.futures import ThreadPoolExecutor
 
 import redis
-from locks import PATIENCE, Cluster
+from cluster import PATIENCE, Cluster
 
 PORT, NODES, CLIENTS, PIPELINE = 18600, 5, 10, 20
 INDEX = "_indices"
@@ -111,11 +111,5 @@ def run(cluster, program, count, folder):
 
 if __name__ == "__main__":
     BEGAN = time.monotonic()
-    with tempfile.TemporaryDirectory() as folder:
-        words = ["dev", "--nodes", str(NODES), "--n", "3", "--base-port", str(PORT), "--keep", f"{folder}/cluster"]
-        cluster = Cluster("kvasir dev", [sys.argv[1], *words], stderr=subprocess.STDOUT)
-        try:
-            run(cluster, sys.argv[1], int(sys.argv[2]), folder)
-        finally:
-            cluster.child.terminate()
-            cluster.child.wait()
+    with tempfile.TemporaryDirectory() as folder, Cluster(sys.argv[1], NODES, PORT, "--keep", f"{folder}/cluster") as cluster:
+        run(cluster, sys.argv[1], int(sys.argv[2]), folder)
