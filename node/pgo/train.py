@@ -26,6 +26,7 @@ CONNECTIONS = 48
 PATIENCE_SECONDS = 60
 # A busy machine may refuse some requests. With more than this share the counts would be those of errors.
 FAILED_MAX = 0.02
+KINDS = ("counter", "hash", "set", "zset", "list", "lock")
 UNLOCK = "if redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('DEL', KEYS[1]) end return 0"
 
 dice = random.Random(1)
@@ -110,14 +111,21 @@ class Redis(Client):
 
     def command(self) -> list[str]:
         key, value, word, draw = self.key(), dice.choice(VALUES), dice.choice(WORDS), dice.random()
-        if draw < 0.85:
-            return ["GET", key] if draw < 0.45 else ["SET", key, value]
-        counter, fields, members, lock = (f"{kind}:{dice.randrange(200)}" for kind in ("counter", "hash", "set", "lock"))
-        of_strings = [["SET", key, value, "EX", "3600"], ["MGET", key, self.key()], ["EXPIRE", key, "3600"], ["DEL", key]]
-        of_hashes = [["HSET", fields, word, key], ["HGET", fields, word], ["HGETALL", fields]]
-        of_sets = [["SADD", members, word], ["SISMEMBER", members, word]]
-        of_locks = [["SET", lock, word, "NX", "PX", "1000"], ["EVAL", UNLOCK, "1", lock, word]]
-        return dice.choice([*of_strings, *of_hashes, *of_sets, *of_locks, ["INCR", counter]])
+        if draw < 0.65:
+            return ["GET", key] if draw < 0.35 else ["SET", key, value]
+        # A busy key waits for its lease, and a quiet one is read with it.
+        name = dice.randrange(dice.choice([20, self.keys, self.keys]))
+        counter, fields, members, scores, queue, lock = (f"{kind}:{name}" for kind in KINDS)
+        by_type = [
+            [["SET", key, value, "EX", "3600"], ["MGET", key, self.key()], ["EXPIRE", key, "3600"], ["DEL", key]],
+            [["INCR", counter], ["INCR", counter], ["GET", counter]],
+            [["HSET", fields, word, key], ["HSET", fields, "seen", key], ["HGET", fields, word], ["HGETALL", fields]],
+            [["SADD", members, word], ["SISMEMBER", members, word]],
+            [["ZADD", scores, str(draw), word], ["ZINCRBY", scores, "1", word], ["ZRANGE", scores, "0", "9"]],
+            [["LPUSH", queue, value[:500]], ["RPUSH", queue, key], ["RPOP", queue], ["LRANGE", queue, "0", "9"]],
+            [["SET", lock, word, "NX", "PX", "1000"], ["EVAL", UNLOCK, "1", lock, word]],
+        ]
+        return dice.choice(dice.choice(by_type))
 
     def ask(self) -> None:
         self.asked = dice.choice([1, 1, 1, 12])
