@@ -11,17 +11,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
-use kvasir_core::version::{Ballot, Digest};
 use tokio::time::Instant;
 
-use super::lease::{Acquired, LeaseRequester, grantors};
+use super::lease::{Acquired, LeaseMessage, LeaseRequester, grantors};
 use super::vote::EarlyPrepare;
-use crate::coordinator::messages::outbox::{Envelope, Message};
 use crate::coordinator::read::quorum_read::KnownDigest;
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::BatchKind;
-use crate::peer::{LeaseHolder, Operation, Refusal, Reply};
+use crate::peer::{Refusal, Reply};
 
 /// The part of a batch's read that came with its lease. Each kind of batch has one of the two.
 #[derive(Default)]
@@ -46,7 +44,7 @@ pub(crate) async fn acquire(
         (kind == BatchKind::Atomic).then(|| EarlyPrepare::start(worker, plan, grantor, deadline));
     let ballot = prepare.as_ref().map(|prepare| prepare.ballot);
     let known = ballot.and_then(|_| worker.known_versions(plan));
-    let message = AcquireAndRead { requester: requester.me, ballot, known };
+    let message = LeaseMessage::AcquireAndRead { requester: requester.me, ballot, known };
     let read = match (requester.exchange(grantor, message, Duration::ZERO).await, prepare) {
         (Some(Ok(Reply::Digest(digest))), None) => {
             EarlyRead { digest: Some(KnownDigest { node: grantor, digest }), prepare: None }
@@ -75,41 +73,4 @@ fn applies(worker: &Worker, plan: &Plan, kind: BatchKind, grantor: NodeId) -> bo
         && plan.resize().is_none()
         && (kind == BatchKind::Merging || plan.owners.len() <= 3)
         && !worker.serial.contended.contains(plan.key.hash())
-}
-
-struct AcquireAndRead {
-    requester: LeaseHolder,
-    ballot: Option<Ballot>,
-    known: Option<Vec<Digest>>,
-}
-
-impl Message for AcquireAndRead {
-    type Response = Reply;
-
-    fn operation(&self, _: Duration) -> Operation {
-        match self.ballot.zip(self.known.clone()) {
-            Some((ballot, known)) => {
-                Operation::PrepareChanges { ballot, known, requester: Some(self.requester) }
-            }
-            None => Operation::AcquireAndRead { requester: self.requester, ballot: self.ballot },
-        }
-    }
-
-    fn complete(
-        sent: Envelope<Self>,
-        worker: &Worker,
-        node: NodeId,
-        reply: Result<Reply, Refusal>,
-    ) {
-        match reply {
-            Ok(Reply::Digest(_) | Reply::Set(_)) | Err(Refusal::UnknownBase { .. })
-                if !sent.responder.is_awaited() =>
-            {
-                worker.release(&sent.plan, node, sent.message.requester);
-            }
-            reply => sent.responder.respond(node, reply),
-        }
-    }
-
-    fn record_latency(_: &Worker, _: NodeId, _: Duration) {}
 }

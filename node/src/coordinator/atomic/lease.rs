@@ -15,6 +15,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvasir_core::id::NodeId;
+use kvasir_core::version::{Ballot, Digest};
 use kvasir_storage::TableKey;
 use smallvec::SmallVec;
 use tokio::time::{Instant, sleep, timeout};
@@ -260,16 +261,19 @@ impl<'a> LeaseRequester<'a> {
             return Some(self.worker.serve_lease(&self.plan.key, operation).await);
         }
         let wait = if operation.waits() { WAIT } else { Duration::ZERO };
-        self.exchange(node, operation, wait).await?.ok()
+        match self.exchange(node, LeaseMessage::Plain(operation), wait).await? {
+            Ok(Reply::Lease(holder)) => Some(holder),
+            _ => None,
+        }
     }
 
     /// Sends a message whose reply is due after `wait`. Returns `None` if the node is silent.
-    pub async fn exchange<M: Message>(
+    pub async fn exchange(
         &self,
         node: NodeId,
-        message: M,
+        message: LeaseMessage,
         wait: Duration,
-    ) -> Option<Result<M::Response, Refusal>> {
+    ) -> Option<Result<Reply, Refusal>> {
         let (Self { worker, plan, .. }, due) = (*self, Instant::now() + wait);
         let silent_until = || {
             let since = worker.latencies.silent.since(node).map_or(due, |since| since.min(due));
@@ -341,15 +345,53 @@ impl Worker {
         }
         // The reply is not awaited. If the release is lost, the next waiter's probe detects it.
         let responder = Inbox::new(Instant::now() + BatchKind::Merging.lease_timeout()).responder();
-        self.send(plan, grantor, LeaseOperation::Release(holder), responder);
+        self.send(plan, grantor, LeaseMessage::Plain(LeaseOperation::Release(holder)), responder);
     }
 }
 
-impl Message for LeaseOperation {
-    type Response = Option<LeaseHolder>;
+/// One kind of message, so that releases travel in the frames that acquire other keys' leases.
+pub(super) enum LeaseMessage {
+    Plain(LeaseOperation),
+    AcquireAndRead { requester: LeaseHolder, ballot: Option<Ballot>, known: Option<Vec<Digest>> },
+}
+
+impl LeaseMessage {
+    fn waits(&self) -> bool {
+        matches!(self, Self::Plain(operation) if operation.waits())
+    }
+
+    /// Returns the requester, if the reply grants it the lease.
+    fn grantee(&self, reply: &Result<Reply, Refusal>) -> Option<LeaseHolder> {
+        match (self, reply) {
+            (Self::Plain(LeaseOperation::Acquire { requester, .. }), Ok(Reply::Lease(holder))) => {
+                holder.filter(|holder| holder == requester)
+            }
+            (
+                Self::AcquireAndRead { requester, .. },
+                Ok(Reply::Digest(_) | Reply::Set(_)) | Err(Refusal::UnknownBase { .. }),
+            ) => Some(*requester),
+            _ => None,
+        }
+    }
+}
+
+impl Message for LeaseMessage {
+    type Response = Reply;
 
     fn operation(&self, _: Duration) -> Operation {
-        Operation::Lease(*self)
+        match *self {
+            Self::Plain(operation) => Operation::Lease(operation),
+            Self::AcquireAndRead { requester, ballot: Some(ballot), known: Some(ref known) } => {
+                Operation::PrepareChanges {
+                    ballot,
+                    known: known.clone(),
+                    requester: Some(requester),
+                }
+            }
+            Self::AcquireAndRead { requester, ballot, .. } => {
+                Operation::AcquireAndRead { requester, ballot }
+            }
+        }
     }
 
     fn complete(
@@ -358,17 +400,11 @@ impl Message for LeaseOperation {
         node: NodeId,
         reply: Result<Reply, Refusal>,
     ) {
-        let holder = reply.and_then(|reply| match reply {
-            Reply::Lease(holder) => Ok(holder),
-            other => Err(other.unexpected()),
-        });
-        match sent.message {
-            Self::Acquire { requester, .. }
-                if holder == Ok(Some(requester)) && !sent.responder.is_awaited() =>
-            {
-                worker.release(&sent.plan, node, requester);
+        match sent.message.grantee(&reply) {
+            Some(holder) if !sent.responder.is_awaited() => {
+                worker.release(&sent.plan, node, holder)
             }
-            _ => sent.responder.respond(node, holder),
+            _ => sent.responder.respond(node, reply),
         }
     }
 
