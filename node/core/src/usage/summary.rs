@@ -228,7 +228,7 @@ fn skip_context(reader: &mut Reader<'_>, actors: Option<&mut Actors>) -> Result<
     for _ in 0..reader.number("a context")? {
         let (tag, lane) = (reader.fixed("an actor")?, reader.number("a lane")?);
         actors.push(Actor { tag, serial: reader.number("a serial")? }.on_lane(lane as u16));
-        reader.number("a count")?;
+        reader.skip_number("a count")?;
         let runs = reader.number("runs")?;
         skip_numbers(reader, runs.saturating_mul(2))?;
     }
@@ -238,7 +238,7 @@ fn skip_context(reader: &mut Reader<'_>, actors: Option<&mut Actors>) -> Result<
 #[inline(always)]
 fn skip_numbers(reader: &mut Reader<'_>, count: u64) -> Result<(), CodecError> {
     for _ in 0..count {
-        reader.number("a number")?;
+        reader.skip_number("a number")?;
     }
     Ok(())
 }

@@ -126,7 +126,9 @@ impl<'a> Reader<'a> {
     fn long_number(&mut self, item: &'static str) -> Result<u64, CodecError> {
         let mut number = 0;
         for position in 0..10 {
-            let byte = self.byte(item)?;
+            let Some(&byte) = self.rest.get(position) else {
+                return Err(CodecError::Truncated(item));
+            };
             if position == 9 && byte > 1 {
                 break;
             }
@@ -135,10 +137,19 @@ impl<'a> Reader<'a> {
                 if byte == 0 && position > 0 {
                     return Err(CodecError::NotCanonical("a number is longer than it needs to be"));
                 }
+                self.rest = &self.rest[position + 1..];
                 return Ok(number);
             }
         }
         Err(CodecError::NotCanonical("a number exceeds 64 bits"))
+    }
+
+    /// Skips a number without checking that its form is canonical.
+    #[inline(always)]
+    pub(crate) fn skip_number(&mut self, item: &'static str) -> Result<(), CodecError> {
+        let last = self.rest.iter().position(|byte| byte & 0x80 == 0);
+        self.rest = &self.rest[last.ok_or(CodecError::Truncated(item))? + 1..];
+        Ok(())
     }
 
     /// Reads an item count, and checks that the remaining input can hold that many items.

@@ -87,8 +87,11 @@ impl<S> Register<S> {
         reader: &mut Reader<'a>,
     ) -> Result<(Self, Option<Reader<'a>>), CodecError> {
         let (ballot, last) = (reader.ballot()?, reader.dot()?);
-        let receipts = (0..reader.count("receipts", BALLOT_MIN_BYTES)?).map(|_| reader.ballot());
-        let receipts: Vec<Ballot> = receipts.collect::<Result<_, _>>()?;
+        let count = reader.count("receipts", BALLOT_MIN_BYTES)?;
+        let mut receipts = Vec::with_capacity(count.min(RECEIPTS_MAX));
+        for _ in 0..count {
+            receipts.push(reader.ballot()?);
+        }
         if receipts.len() > RECEIPTS_MAX || !receipts.is_sorted_by(|a, b| a < b) {
             return Err(CodecError::NotCanonical("a register's receipts are invalid"));
         }
@@ -99,9 +102,14 @@ impl<S> Register<S> {
 
     /// Skips a register without copying its proposal, and returns its ballot.
     pub(super) fn skip(reader: &mut Reader<'_>) -> Result<Ballot, CodecError> {
-        let (ballot, _) = (reader.ballot()?, reader.dot()?);
+        let ballot = reader.ballot()?;
+        reader.fixed("an actor")?;
+        reader.skip_number("an actor's serial")?;
+        reader.skip_number("a count")?;
         for _ in 0..reader.count("receipts", BALLOT_MIN_BYTES)? {
-            reader.ballot()?;
+            reader.skip_number("a ballot")?;
+            reader.skip_number("a ballot")?;
+            reader.fixed("a ballot")?;
         }
         if let (_, true) = reader.register_flags()? {
             let length = reader.count("a proposal", 1)?;
