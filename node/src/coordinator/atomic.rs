@@ -203,7 +203,13 @@ fn put(
         replicas: plan.replicas(),
         now_ms,
     });
-    Ok(PutOutcome { token, acks: Acks::NONE, returned, etag: etag(plan, draft), fence: None })
+    Ok(PutOutcome {
+        token,
+        acks: Acks::NONE,
+        returned: returned.map(Box::new),
+        etag: etag(plan, draft),
+        fence: None,
+    })
 }
 
 fn delete(

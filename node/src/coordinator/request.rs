@@ -242,7 +242,7 @@ pub struct PutOutcome {
     pub acks: Acks,
     /// The coordinator's siblings after the write, if [`PutRequest::return_set`]. Their token
     /// covers them all, because the client is about to see them all.
-    pub returned: Option<GetOutcome>,
+    pub returned: Option<Box<GetOutcome>>,
     /// The key's ETag directly after the write, if the write was atomic.
     pub etag: Option<String>,
     /// Of an atomic write, from feature level 9: above those of the key's earlier writes.

@@ -367,7 +367,7 @@ impl From<Result<KeyOutcome, RequestError>> for ForwardedResponse {
         match outcome {
             Ok(KeyOutcome::Get(get)) => Self::Get(encode_read(get)),
             Ok(KeyOutcome::Put(PutOutcome { token, acks, returned, etag, fence })) => {
-                let write = encode_write(token, acks, returned);
+                let write = encode_write(token, acks, returned.map(|read| *read));
                 match (etag, fence) {
                     (etag, Some(fence)) => Self::FencedPut(write, etag, fence),
                     (Some(etag), None) => Self::AtomicPut(write, etag),
@@ -398,7 +398,7 @@ impl ForwardedResponse {
             Self::Put(write) | Self::AtomicPut(write, _) | Self::FencedPut(write, ..) => {
                 let WireWrite { token, owners, fallbacks, durability, returned } = write;
                 // If the returned record does not decode, the write is still stored, so say so.
-                let returned = returned.map(decode_read).transpose();
+                let returned = returned.map(|read| decode_read(read).map(Box::new)).transpose();
                 KeyOutcome::Put(PutOutcome {
                     token,
                     acks: Acks { owners, fallbacks, durability },

@@ -87,7 +87,7 @@ pub(crate) async fn put(
     Ok(PutOutcome {
         token: plan.token(&context, [local_write.dot]),
         acks,
-        returned,
+        returned: returned.map(Box::new),
         etag: None,
         fence: None,
     })

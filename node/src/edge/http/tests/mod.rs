@@ -154,7 +154,7 @@ impl Coordinator for MemoryCoordinator {
             let sibling = Sibling { timestamp: self.timestamp(), expires_ms, payload };
             let name = (request.bucket, request.key);
             let token = self.write(name.clone(), seen, sibling);
-            let returned = request.return_set.then(|| self.read(&name));
+            let returned = request.return_set.then(|| self.read(&name).into());
             Ok(PutOutcome { token, acks: acks(), returned, etag: None, fence: None })
         }
         .boxed_local()
