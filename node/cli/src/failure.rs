@@ -104,7 +104,10 @@ impl Failure {
         if problem.code == UNKNOWN_ROUTE {
             let message =
                 format!("{server} appears to be the wrong Kvasir port: {}", problem.detail);
-            return Self::new(exit(Exit::Error), message, WRONG_PORT_ADVICE);
+            let advice = format!(
+                "{WRONG_PORT_ADVICE}. If it is right, the node may be too old for this command"
+            );
+            return Self::new(exit(Exit::Error), message, advice);
         }
         let exit = exit(Exit::NotFound);
         let mut message = format!("{} ({}, {status})", problem.detail, problem.code);
