@@ -22,6 +22,7 @@ pub mod handshake;
 pub mod inspection;
 mod link;
 pub mod listener;
+#[cfg(any(test, feature = "memory-net"))]
 pub mod memory_net;
 pub mod message;
 mod outbox;
