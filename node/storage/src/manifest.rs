@@ -271,6 +271,13 @@ mod tests {
     }
 
     #[test]
+    #[should_panic(expected = "a file number can be reused")]
+    fn manifest_that_breaks_an_invariant_is_not_stored() {
+        let manifest = Manifest { next_file: 2, sidecar: Some(2), ..Manifest::default() };
+        manifest.store(&MemoryDisk::new(), Path::new("/d")).unwrap();
+    }
+
+    #[test]
     fn manifest_load_detects_every_bit_flip() {
         let (disk, dir) = (MemoryDisk::new(), Path::new("/d"));
         disk.create_dir(dir).unwrap();

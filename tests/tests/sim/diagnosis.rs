@@ -161,3 +161,20 @@ fn largest_keys_follow_changes_and_are_found_again_after_a_restart() {
         assert_eq!(large_keys(&db).await, [""; 0]);
     });
 }
+
+#[test]
+fn scrub_finds_a_large_key_that_nobody_uses() {
+    run(async {
+        let mut db = cluster(3, &["storage.flush_age=5s", "repair.scrub_interval=10m"]).await;
+        db.command(0, &format!("SET idle {}", "x".repeat(9_000))).await;
+        sleep_secs(30).await;
+        for host in 0..3 {
+            db.0.crash(host, Crash::DropAll).await;
+            db.0.start(host);
+            db.wait_until_ready(host).await;
+        }
+        assert_eq!(large_keys(&db).await, [""; 0]);
+        sleep_secs(900).await;
+        assert_eq!(large_keys(&db).await, ["idle"]);
+    });
+}

@@ -348,3 +348,12 @@ fn moving_slot_counts_when_both_owners_acknowledge() {
     let twice = [(vec![node(1)], "a"), (vec![node(1), node(2)], "a")];
     assert!(QuorumTally::from_slots(ConsistencyLevel::One, &twice, "a").is_err());
 }
+
+#[test]
+#[should_panic(expected = "a node counts twice")]
+fn invariants_catch_a_node_that_counts_twice() {
+    let owners = [1, 2, 3].map(|number| (node(number), "a"));
+    let mut tally = QuorumTally::new(ConsistencyLevel::All, &owners, "a").unwrap();
+    tally.acks.push(0);
+    tally.ack(node(1)).unwrap();
+}

@@ -137,3 +137,11 @@ fn set_rejects_a_sibling_outside_its_context() {
     let context = Context::from_iter([actor(0).dot(1)]);
     assert_eq!(SiblingSet::from_parts(context, siblings.into_iter().collect()), None);
 }
+
+#[test]
+#[should_panic(expected = "a merge leaves a dot outside its context")]
+fn invariants_catch_a_sibling_that_its_context_lacks() {
+    let mut set = every_small_set().pop().unwrap();
+    set.context = context_of(0);
+    set.merge_in(&set.clone());
+}
