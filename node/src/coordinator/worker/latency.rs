@@ -142,17 +142,7 @@ fn sorted<'a, K: Ord + Copy>(
     owners: impl Iterator<Item = &'a Owner>,
     mut key: impl FnMut(&Owner) -> K,
 ) -> Nodes {
-    let (mut keys, mut nodes) = (SmallVec::<[K; 6]>::new(), Nodes::new());
-    for owner in owners {
-        keys.push(key(owner));
-        nodes.push(owner.node);
-        let (keys, nodes) = (&mut keys[..], &mut nodes[..]);
-        let mut at = keys.len() - 1;
-        while at > 0 && keys[at] < keys[at - 1] {
-            keys.swap(at, at - 1);
-            nodes.swap(at, at - 1);
-            at -= 1;
-        }
-    }
-    nodes
+    let mut keyed: SmallVec<[(K, &Owner); 6]> = owners.map(|owner| (key(owner), owner)).collect();
+    keyed.sort_by_key(|(key, _)| *key);
+    keyed.iter().map(|(_, owner)| owner.node).collect()
 }
