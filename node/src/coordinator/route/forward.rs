@@ -32,7 +32,6 @@ use crate::peer::{Operation, Refusal, Reply, encode};
 /// sender learns in time if nothing was proposed.
 const REPLY_TIME: Duration = Duration::from_millis(100);
 
-#[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 pub(crate) enum Forwarded {
     Done(KeyOutcome),
     /// This node is the next fallback node.

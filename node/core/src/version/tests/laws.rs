@@ -139,7 +139,7 @@ fn set_rejects_a_sibling_outside_its_context() {
 }
 
 #[test]
-#[should_panic(expected = "a merge leaves a dot outside its context")]
+#[should_panic(expected = "a merge misreports its effect")]
 fn invariants_catch_a_sibling_that_its_context_lacks() {
     let mut set = every_small_set().pop().unwrap();
     set.context = context_of(0);
