@@ -4,8 +4,7 @@
 //! `cluster` subcommand compares three Kvasir nodes with three etcd nodes, and `load` is the client
 //! of the benchmarks of the Redis port.
 //!
-//! `--quick` is a single run on a small data set, for engine development. Without it, the program
-//! produces the table in docs/benchmarks.md. See `--help` for the other options.
+//! `--quick` is a single run on a small data set. See `--help` for the other options.
 
 mod cluster;
 mod data;
