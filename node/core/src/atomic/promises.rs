@@ -11,6 +11,9 @@ use crate::version::Ballot;
 /// How far the ceiling is raised at a time. Large enough that once per restart suffices in
 /// practice.
 const CEILING_STEP: u64 = 1 << 32;
+/// The slots that a key may use. With only one, a busy key would evict the promise of a colliding
+/// key in every round, and starve a proposer that is further away.
+const WAYS: usize = 8;
 
 /// The reason that a ballot was rejected. No promise was made.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,18 +24,19 @@ pub enum VoteRejection {
     AboveCeiling,
 }
 
-/// The last promise among the keys that hash to one table position.
+/// The last promise for one key.
 #[derive(Clone, Copy, Debug, Default)]
 struct PromiseSlot {
     key: u64,
     promised: Ballot,
+    /// Covers all promises that its set had evicted when the key took this slot.
     floor: u64,
 }
 
 /// A node's promises for all keys, and its Lamport counter for rounds.
 #[derive(Clone, Debug)]
 pub struct Promises {
-    /// Indexed by key hash. Allocated on the first vote.
+    /// Sets of [`WAYS`] slots, indexed by key hash. Allocated on the first vote.
     slots: Vec<PromiseSlot>,
     capacity: usize,
     /// The ceiling that was on disk at startup.
@@ -89,15 +93,22 @@ impl Promises {
             return Err(VoteRejection::AboveCeiling);
         }
         self.slots.resize(self.capacity, PromiseSlot::default());
-        let slot = &mut self.slots[(key % self.capacity as u64) as usize];
-        let (promised, floor) = match slot.key == key {
-            true => (slot.promised, slot.floor),
-            false => (Ballot::default(), slot.floor.max(slot.promised.round)),
+        let ways = WAYS.min(self.capacity);
+        let first = (key % (self.capacity / ways) as u64) as usize * ways;
+        let set = &mut self.slots[first..first + ways];
+        let (way, promised, floor) = match set.iter().position(|slot| slot.key == key) {
+            Some(way) => (way, set[way].promised, set[way].floor),
+            None => {
+                let oldest = (0..ways).min_by_key(|way| set[*way].promised.round).unwrap_or(0);
+                // Any slot may have held this key before.
+                let floors = set.iter().map(|slot| slot.floor);
+                (oldest, Ballot::default(), floors.fold(set[oldest].promised.round, u64::max))
+            }
         };
         if ballot.round <= floor.max(self.floor) || ballot < promised.max(accepted) {
             return Err(VoteRejection::Preempted { round: self.round });
         }
-        *slot = PromiseSlot { key, promised: ballot, floor };
+        set[way] = PromiseSlot { key, promised: ballot, floor };
         Ok(())
     }
 }

@@ -3,6 +3,7 @@
 mod reuse;
 
 use bytes::Bytes;
+use proptest::prelude::*;
 
 use super::*;
 use crate::redis::{Condition, Expiry, KeyCommand, KeyOp, PendingEntry, RedisKey};
@@ -54,7 +55,7 @@ fn vote_rejects_ballots_below_the_promise_or_record() {
 
 #[test]
 fn evicted_promise_still_rejects_lower_ballots() {
-    let mut promises = promises(2);
+    let mut promises = promises(1);
     promises.vote(1, ballot(5, 2), None).unwrap();
     assert!(promises.vote(3, ballot(5, 3), None).is_err(), "only a higher round takes the slot");
     assert_eq!(promises.vote(1, ballot(5, 2), None), Ok(()));
@@ -63,6 +64,45 @@ fn evicted_promise_still_rejects_lower_ballots() {
     assert!(promises.vote(1, ballot(5, 1), None).is_err());
     assert_eq!(promises.vote(1, ballot(7, 1), None), Ok(()));
     assert!(promises.vote(3, ballot(6, 0), None).is_err());
+}
+
+#[test]
+fn busy_keys_do_not_evict_the_promise_of_a_colliding_key() {
+    let mut promises = promises(64);
+    promises.vote(1, ballot(1, 1), None).unwrap();
+    for round in 2..100 {
+        promises.vote(65 + round % 7 * 64, ballot(round, 2), None).unwrap();
+    }
+    assert_eq!(promises.vote(1, ballot(1, 1), None), Ok(()), "its late accept");
+}
+
+#[test]
+fn evicted_promise_holds_after_a_newer_version_lowers_the_round_of_another_key() {
+    let mut promises = promises(2);
+    for key in 1..=3 {
+        promises.vote(key, ballot(10 + key, 1), None).unwrap();
+    }
+    promises.vote(2, Ballot { version: 2, ..ballot(1, 1) }, None).unwrap();
+    assert!(promises.vote(1, ballot(10, 1), None).is_err());
+}
+
+proptest! {
+    #[test]
+    fn no_eviction_breaks_a_promise(
+        capacity in 1..20_usize,
+        votes in prop::collection::vec((0..24_usize, 1..12_u64, 0..3_u64), 0..300),
+    ) {
+        let (mut promises, mut promised) = (promises(capacity), [Ballot::default(); 24]);
+        for (time, (key, lead, proposer)) in (0..).zip(votes) {
+            let ballot = ballot(time / 8 + lead, proposer);
+            if promises.vote(key as u64, ballot, None).is_ok() {
+                prop_assert!(ballot >= promised[key]);
+                promised[key] = ballot;
+            } else {
+                prop_assert!(promised.iter().any(|other| other.round >= ballot.round));
+            }
+        }
+    }
 }
 
 #[test]
