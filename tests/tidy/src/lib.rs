@@ -84,7 +84,7 @@ pub fn is_test(attrs: &[syn::Attribute]) -> bool {
 /// Returns whether a file is production code rather than a test or benchmark.
 pub fn is_production(path: &str) -> bool {
     let file = path.rsplit('/').next().unwrap_or(path);
-    !(path.contains("/tests/") || path.contains("/benches/") || file == "tests.rs")
+    !(path.contains("/tests/") || file == "tests.rs")
 }
 
 pub fn assert_no_violations(rule: &str, found: Vec<String>) {
