@@ -70,6 +70,19 @@ fn hot_key_large_key_and_delayed_peer_are_named_among_ordinary_load() {
 }
 
 #[test]
+fn node_that_hears_from_no_peer_advises_asking_another() {
+    run(async {
+        let db = &cluster(3, &[]).await;
+        (0..2).for_each(|to| db.network_faults.set_lag(2, to, Duration::from_secs(2)));
+        for (host, expected) in [(0, &[false][..]), (2, &[true, true])] {
+            let failures = top(db, host).await.nodes.into_iter().filter_map(|node| node.failure);
+            let advice = failures.map(|failure| failure.ends_with("so ask this one"));
+            assert_eq!(Vec::from_iter(advice), expected, "host {host}");
+        }
+    });
+}
+
+#[test]
 fn time_is_charged_to_the_disk_the_peer_the_lease_or_the_queue() {
     run(async {
         let db = &cluster(3, &[]).await;

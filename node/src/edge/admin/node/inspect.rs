@@ -143,7 +143,15 @@ pub(super) async fn top(shared: &NodeContext, control: &Control) -> ApiResult<Ve
         };
         MemberReport { id: *id, machine: member.machine.clone(), report }
     });
-    Ok(join_all(reports).await)
+    let mut reports = join_all(reports).await;
+    let failures = Vec::from_iter(reports.iter_mut().filter_map(|one| one.report.as_mut().err()));
+    // If all of several peers fail, the likelier cause is this node or its network.
+    if failures.len() >= (document.members.len() - 1).max(2) && !document.feature_level.is_base() {
+        for failure in failures {
+            failure.push_str("; the node that you asked hears from no other, so ask this one");
+        }
+    }
+    Ok(reports)
 }
 
 pub(super) async fn owners(
