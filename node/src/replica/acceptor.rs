@@ -20,8 +20,8 @@ use crate::small_files::SmallFiles;
 
 /// The file that stores the ceiling.
 pub const FILE: &str = "rounds";
-/// Size of the promise table. A round is retried if thousands of other keys evict its promise
-/// before its accept arrives.
+/// Size of the promise table. A round is retried if eight keys of its set, which usually takes
+/// thousands of keys, evict its promise before its accept arrives.
 const PROMISE_SLOTS: usize = 1 << 15;
 
 /// The Paxos acceptor; one per process.
