@@ -53,6 +53,8 @@ pub enum Bug {
     IgnoreReceipts,
     /// The read that came with a lease is also used for requests that arrived after it.
     KeepEarlyRead,
+    /// A batch that is preempted again and again does not ask for the lease.
+    RetryWithoutLease,
     /// Plain writes carry no expiry timeline, as before 0.8.
     NoTimeline,
     /// A TTL change forgets the earlier ones that do not rank above the last expiry.

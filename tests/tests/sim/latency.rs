@@ -93,6 +93,44 @@ fn busy_counter_on_slow_links_repeats_no_number() {
     });
 }
 
+/// Returns the errors of pushes to busy lists, while each host in turn suddenly becomes slow.
+async fn errors_as_hosts_become_slow(hosts: usize, planted: Planted) -> Vec<String> {
+    const LISTS: usize = 6;
+    let db = &cluster(hosts, planted).await;
+    let mut errors = Vec::new();
+    for slow in 0..hosts {
+        let end = Instant::now() + Duration::from_secs(6);
+        let clients = (0..hosts * LISTS).map(|client| async move {
+            let (command, mut errors) = (format!("RPUSH {slow}-{} v", client / hosts), Vec::new());
+            while Instant::now() < end {
+                let reply = db.command(client % hosts, &command).await;
+                errors.extend(reply.starts_with('-').then_some(reply));
+                sleep(Duration::from_millis(200 + 7 * client as u64)).await;
+            }
+            errors
+        });
+        let delay = async {
+            sleep_secs(1).await;
+            for to in (0..hosts).filter(|to| *to != slow) {
+                db.network_faults.set_lag(slow, to, 2 * ROUND_TRIP);
+            }
+        };
+        errors.extend(join(join_all(clients), delay).await.0.concat());
+        delay_all_links(db, hosts, Duration::ZERO);
+        sleep_secs(2).await;
+    }
+    errors
+}
+
+#[test]
+fn node_that_suddenly_becomes_slow_still_gets_its_turn_on_busy_keys() {
+    for hosts in [3, 5] {
+        let errors = |planted| run(errors_as_hosts_become_slow(hosts, planted));
+        assert_eq!(errors(Planted::default()), [""; 0], "{hosts} hosts");
+        assert_ne!(errors(Planted::bug(Bug::RetryWithoutLease)), [""; 0], "{hosts} hosts");
+    }
+}
+
 /// Returns the replies to commands that join a batch of host 0 after a plain `SET` has completed
 /// on the other two hosts, while the batch's lease is on its way.
 async fn replies_of_late_joiners(planted: Planted, command: &str) -> Vec<String> {

@@ -13,6 +13,7 @@ use kvasir_core::redis::IndexCache;
 use kvasir_core::version::{Ballot, CodecError, SiblingSet};
 use tokio::time::{Instant, sleep};
 
+use super::lease::{self, Lease};
 use super::vote::{self, EarlyPrepare, PhaseFailure, Votes};
 use super::{AbortReason, DraftRunner};
 use crate::coordinator::messages::catch_up::Outgoing;
@@ -23,9 +24,10 @@ use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::memory::Reservation;
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
-use crate::coordinator::worker::queue::{Job, Outcome};
+use crate::coordinator::worker::queue::{BatchKind, Job, Outcome};
 use crate::coordinator::write;
 use crate::coordinator::write::commands::{build_index, give_up_at};
+use crate::diagnosis::waits::{self, Cause};
 use crate::planted::{Bug, is_planted};
 use crate::replica::{CachedKey, ReplicaSet};
 use crate::time_slice::{in_turn, pause, timed};
@@ -110,14 +112,22 @@ impl RoundWork for &[Job] {
     }
 }
 
+/// What a batch brings from its request for the key's lease.
+#[derive(Default)]
+pub(crate) struct RoundStart {
+    pub prepare: Option<EarlyPrepare>,
+    /// The ticket with which to ask for the lease again. `None` if the caller renews it.
+    pub ticket: Option<u64>,
+}
+
 /// Returns the outcome of each job, or the error that failed the whole batch.
 pub(crate) async fn run(
     worker: &Worker,
     plan: Rc<Plan>,
-    (jobs, early): (&[Job], Option<EarlyPrepare>),
+    (jobs, start): (&[Job], RoundStart),
     deadline: Instant,
 ) -> Result<Vec<Outcome>, RequestError> {
-    let (outcomes, acks) = decide(worker, plan, (jobs, early), (jobs[0].level, deadline)).await?;
+    let (outcomes, acks) = decide(worker, plan, (jobs, start), (jobs[0].level, deadline)).await?;
     Ok(with_acks(outcomes, &acks))
 }
 
@@ -125,20 +135,28 @@ pub(crate) async fn run(
 pub(crate) async fn decide<W: RoundWork>(
     worker: &Worker,
     plan: Rc<Plan>,
-    (work, early): (W, Option<EarlyPrepare>),
+    (work, RoundStart { prepare, ticket }): (W, RoundStart),
     (level, deadline): (Option<ConsistencyLevel>, Instant),
 ) -> Result<(W::Output, Acks), RequestError> {
     let options = commit_options(&plan, level, deadline)?;
-    let memory = worker.serial.round_memory.reservation();
-    let (ballots, outcomes) = (Vec::new(), Vec::new());
-    let mut batch =
-        PaxosBatch { worker, work, options, memory, ballots, outcomes, is_receipt_lost: false };
-    let result = match batch.run(plan.clone(), early).await {
+    let mut batch = PaxosBatch {
+        worker,
+        work,
+        options,
+        memory: worker.serial.round_memory.reservation(),
+        ticket,
+        regained: None,
+        ballots: Vec::new(),
+        outcomes: Vec::new(),
+        is_receipt_lost: false,
+    };
+    let result = match batch.run(plan.clone(), prepare).await {
         Err(error) if batch.work.persists() && !batch.ballots.is_empty() => {
             Box::pin(batch.persist(&plan, error)).await
         }
         result => result,
     };
+    batch.release_regained(&plan);
     let (metrics, may_be_stored) = (&worker.metrics, !batch.ballots.is_empty());
     let counter = match &result {
         Ok(_) => &metrics.atomic_decided,
@@ -170,6 +188,10 @@ struct PaxosBatch<'a, W: RoundWork> {
     work: W,
     options: QuorumOptions,
     memory: Reservation<'a>,
+    /// See [`RoundStart::ticket`].
+    ticket: Option<u64>,
+    /// The lease that was acquired after a preemption.
+    regained: Option<Lease>,
     /// The attempts in which the requests were run and proposed. Any of them may be chosen.
     ballots: Vec<Ballot>,
     /// The outcomes of each attempt in `ballots`.
@@ -220,11 +242,33 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
                     // Retry at once the first time. After an owner's restart, the round number is
                     // merely too low and there is no competitor.
                     if !backoff.is_zero() {
-                        Box::pin(sleep(delay)).await;
+                        Box::pin(self.wait_for_turn(&plan, delay)).await?;
                     }
                     backoff = next_backoff(worker, &plan, backoff);
                 }
             }
+        }
+    }
+
+    /// Pauses, and then asks for the lease. A node that has just become slow may have been given no
+    /// lease, or lost it as unresponsive, and would lose every round to the faster holders.
+    async fn wait_for_turn(
+        &mut self,
+        plan: &Rc<Plan>,
+        delay: Duration,
+    ) -> Result<(), RequestError> {
+        self.release_regained(plan);
+        waits::on(Cause::Lease, sleep(delay)).await;
+        if let Some(ticket) = self.ticket.filter(|_| !is_planted(Bug::RetryWithoutLease)) {
+            let (kind, batch) = ((BatchKind::Atomic, true), (ticket, self.options.deadline));
+            self.regained = lease::acquire(self.worker, plan, kind, batch).await?;
+        }
+        Ok(())
+    }
+
+    fn release_regained(&mut self, plan: &Rc<Plan>) {
+        if let Some(lease) = self.regained.take() {
+            lease.release(self.worker, plan);
         }
     }
 

@@ -13,7 +13,8 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::early_read::{self, EarlyRead};
-use super::{lease, paxos};
+use super::lease;
+use super::paxos::{self, RoundStart};
 use crate::coordinator::read::quorum_read::KnownDigest;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{KeyOutcome, KeyRequest};
@@ -220,7 +221,8 @@ impl QueueDrainer {
                 (Err(error), _) => Err(error.clone()),
                 (_, None) => Ok(Vec::new()),
                 (Ok((BatchKind::Atomic, lease)), Some(deadline)) => {
-                    let round = paxos::run(worker, plan.clone(), (&jobs, early.prepare), deadline);
+                    let start = RoundStart { prepare: early.prepare, ticket: Some(batch.0) };
+                    let round = paxos::run(worker, plan.clone(), (&jobs, start), deadline);
                     lease::hold(worker, &plan, lease.as_ref(), Box::pin(round)).await
                 }
                 (Ok((BatchKind::Merging, _)), Some(deadline)) => {

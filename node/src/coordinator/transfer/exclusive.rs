@@ -19,7 +19,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::Instant;
 
 use crate::coordinator::atomic::lease::{self, Lease};
-use crate::coordinator::atomic::paxos::{self, RoundWork};
+use crate::coordinator::atomic::paxos::{self, RoundStart, RoundWork};
 use crate::coordinator::atomic::serial;
 use crate::coordinator::read::read;
 use crate::coordinator::request::error::RequestError;
@@ -90,9 +90,9 @@ impl<'a> Exclusive<'a> {
         let update = UpdateRequest { bucket, key, commands, deadline };
         let request = KeyRequest::Update(update);
         let outcome = if self.turn.is_some() {
-            let jobs = [Job::new(request).0];
+            let (jobs, start) = ([Job::new(request).0], RoundStart::default());
             let mut outcomes =
-                Box::pin(paxos::run(self.worker, plan, (&jobs, None), deadline)).await?;
+                Box::pin(paxos::run(self.worker, plan, (&jobs, start), deadline)).await?;
             outcomes.pop().transpose()?
         } else {
             Some(Box::pin(route::run(self.worker, plan, &request)).await?)
@@ -112,7 +112,8 @@ impl<'a> Exclusive<'a> {
         if self.turn.is_none() {
             return Err(RequestError::NotServing { reason: "it has left the cluster".to_string() });
         }
-        let decided = paxos::decide(self.worker, plan, (work, None), (None, self.next_deadline()?));
+        let (start, deadline) = (RoundStart::default(), self.next_deadline()?);
+        let decided = paxos::decide(self.worker, plan, (work, start), (None, deadline));
         Ok(Box::pin(decided).await?.0)
     }
 
