@@ -33,6 +33,8 @@ pub enum Bug {
     EraseEarly,
     /// A rolled-back volume treats its old replicas as complete once it may vote again.
     FloorUnseen,
+    /// A starting node trusts its volume as soon as half of the members have confirmed it.
+    ConfirmEarly,
     /// A duplicate request is processed again.
     TakeRepeats,
     /// A record that has replaced an agreed tombstone is erased as if it were that tombstone.

@@ -26,6 +26,8 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use crate::database::{Database, sleep_secs};
+
 /// Small SSTables, and reclaim as early as possible.
 const FAST_SETTINGS: &[&str] = &[
     "storage.memtable_bytes=64KiB",
@@ -464,4 +466,32 @@ fn floor_prevents_resurrection_from_rolled_back_volume() {
     let found = run(resurrected_reads(Planted::bug(Bug::FloorUnseen)));
     println!("old replicas trusted as intact: {found} reads find erased keys");
     assert!(found > 0, "the floor makes no difference: this test cannot fail");
+}
+
+/// Rolls host 0 back to a state that only host 2 knows to be old, and starts that host a second
+/// after host 1. Host 0 runs alone for `alone_secs` first.
+async fn is_rollback_detected(planted: Planted, alone_secs: u64) -> bool {
+    let mut database = Database::new(1, (3, 3), &["repair.rebuild=false"], planted).await;
+    database.crash(1, Crash::DropAll).await;
+    sleep_secs(2).await;
+    let snapshot = database.disk(0).image(Crash::KeepAll, 0);
+    sleep_secs(60).await;
+    for host in [0, 2] {
+        database.crash(host, Crash::DropAll).await;
+    }
+    database.replace_disk(0, snapshot);
+    for (host, pause_secs) in [(0, alone_secs), (1, 1), (2, 10)] {
+        database.start(host);
+        sleep_secs(pause_secs).await;
+    }
+    database.metric(0, r#"kvasir_node_unfit{reason="put_back"}"#).await == 1.0
+}
+
+#[test]
+fn peer_that_starts_a_second_later_still_reveals_rollback() {
+    for alone_secs in [0, 10] {
+        assert!(run(is_rollback_detected(Planted::default(), alone_secs)), "{alone_secs} s");
+        let early = Planted::bug(Bug::ConfirmEarly);
+        assert!(!run(is_rollback_detected(early, alone_secs)), "{alone_secs} s");
+    }
 }
