@@ -182,7 +182,8 @@ pub(super) fn exchange(
     receiver
 }
 
-fn dispatch(
+/// Like [`exchange`], with a channel of the caller.
+pub(super) fn dispatch(
     control: &Rc<Control>,
     send: Vec<(NodeId, ConsensusMessage)>,
     replies: &mpsc::UnboundedSender<(NodeId, ConsensusMessage)>,

@@ -8,9 +8,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvasir_core::consensus::message::RollbackMarks;
-use kvasir_core::consensus::{ConsensusMessage, Readiness, RollbackMark};
+use kvasir_core::consensus::{
+    ConsensusMessage, Readiness, RollbackMark, mark_reports_before_voting,
+};
 use kvasir_core::id::NodeId;
-use tokio::time::Instant;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, timeout_at};
 
 use super::control::Control;
 use super::publish::publish;
@@ -26,28 +29,39 @@ const MARK_INTERVAL: Duration = Duration::from_secs(1);
 const QUERY_INTERVAL: Duration = Duration::from_millis(200);
 /// How long a starting node waits for its peers before it serves its data.
 const STARTUP_TIMEOUT_MS: u64 = 2_000;
-/// How long after the first reply a node waits for the other members, before half of them suffice.
+/// How long a node waits for the other members once half of them have confirmed its mark.
 const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Replies that reveal no rollback. The acceptor votes once it has seen half of the members', so
-/// they are held back while another member may still reveal one.
-#[derive(Default)]
-struct Confirmations {
-    held: BTreeMap<NodeId, ConsensusMessage>,
-    /// When the first query that got one was sent.
-    since: Option<Instant>,
+type Reply = (NodeId, ConsensusMessage);
+
+/// The queries for this node's mark. They outlive a round, so that a frozen peer delays no other.
+struct Queries {
+    sender: mpsc::UnboundedSender<Reply>,
+    replies: mpsc::UnboundedReceiver<Reply>,
+    /// Replies that reveal no rollback. The acceptor would vote after half of the members', so they
+    /// are held back while another member may still reveal one.
+    confirmations: BTreeMap<NodeId, ConsensusMessage>,
+    /// When the wait for the other members ends.
+    deadline: Option<Instant>,
 }
 
-impl Confirmations {
-    fn are_due(&self, others: &[NodeId]) -> bool {
-        others.iter().all(|other| self.held.contains_key(other))
-            || self.since.is_some_and(|since| since.elapsed() >= LATE_REPLY_TIMEOUT)
-            || is_planted(Bug::ConfirmEarly)
+impl Queries {
+    fn new() -> Self {
+        let (sender, replies) = mpsc::unbounded_channel();
+        Self { sender, replies, confirmations: BTreeMap::new(), deadline: None }
+    }
+
+    fn confirmed_by(&self, peers: &[NodeId]) -> usize {
+        peers.iter().filter(|peer| self.confirmations.contains_key(peer)).count()
+    }
+
+    fn awaits_late_replies(&self) -> bool {
+        self.deadline.is_some() && !self.confirmations.is_empty()
     }
 }
 
 pub(super) async fn run(control: Rc<Control>) {
-    let mut confirmations = Confirmations::default();
+    let mut queries = Queries::new();
     loop {
         if control.failed.borrow().is_some() {
             return;
@@ -56,6 +70,7 @@ pub(super) async fn run(control: Rc<Control>) {
         advance_mark(&control).await;
         control.update_free_space().await;
         let readiness = control.acceptor.lock().await.readiness();
+        let next_round = Instant::now() + QUERY_INTERVAL;
         match readiness {
             Readiness::NotMember => {}
             Readiness::Ready => {
@@ -65,13 +80,13 @@ pub(super) async fn run(control: Rc<Control>) {
             }
             Readiness::AwaitingMarks(missing) => {
                 tracing::debug!(missing, "requesting this node's rollback mark from peers");
-                query_peers(&control, &mut confirmations).await;
+                query_peers(&control, &mut queries, next_round).await;
             }
             Readiness::Recovering => {
                 if !discard::mark_stale(&control, ROLLED_BACK_REASON).await {
                     return;
                 }
-                query_peers(&control, &mut confirmations).await;
+                query_peers(&control, &mut queries, next_round).await;
                 ballots::recover(&control).await;
             }
         }
@@ -80,7 +95,7 @@ pub(super) async fn run(control: Rc<Control>) {
             publish(&control);
         }
         let is_checked = !matches!(readiness, Readiness::AwaitingMarks(_) | Readiness::Recovering);
-        let is_overdue = control.now_ms() >= STARTUP_TIMEOUT_MS && confirmations.held.is_empty();
+        let is_overdue = control.now_ms() >= STARTUP_TIMEOUT_MS && !queries.awaits_late_replies();
         if control.starting.get() && (is_checked || is_overdue) {
             control.starting.set(false);
             publish(&control);
@@ -92,7 +107,7 @@ pub(super) async fn run(control: Rc<Control>) {
         } else {
             // Wake early for a new document. It may make this node a member, which cannot vote for
             // its first clients until its mark is confirmed.
-            control.views.wait_for_epoch(epoch + 1, Instant::now() + QUERY_INTERVAL).await;
+            control.views.wait_for_epoch(epoch + 1, next_round).await;
         }
     }
 }
@@ -125,7 +140,7 @@ fn peer_marks(control: &Control) -> RollbackMarks {
         .collect()
 }
 
-async fn query_peers(control: &Rc<Control>, confirmations: &mut Confirmations) {
+async fn query_peers(control: &Rc<Control>, queries: &mut Queries, until: Instant) {
     let (mark, others) = {
         let acceptor = control.acceptor.lock().await;
         let me = control.identity.node;
@@ -133,14 +148,14 @@ async fn query_peers(control: &Rc<Control>, confirmations: &mut Confirmations) {
         let others: Vec<_> = members.unwrap_or_default().into_iter().filter(|m| *m != me).collect();
         (acceptor.state().own_mark(), others)
     };
-    let silent = others.iter().filter(|other| !confirmations.held.contains_key(other));
+    let silent = others.iter().filter(|other| !queries.confirmations.contains_key(other));
     let send = silent.map(|other| (*other, ConsensusMessage::MarkQuery { mark })).collect();
-    let sent_at = Instant::now();
-    let mut replies = ballots::exchange(control, send);
-    while let Some((from, message)) = replies.recv().await {
+    ballots::dispatch(control, send, &queries.sender);
+    while queries.confirmed_by(&others) < others.len()
+        && let Ok(Some((from, message))) = timeout_at(until, queries.replies.recv()).await
+    {
         if !reveals_rollback(&message, mark) {
-            confirmations.held.insert(from, message);
-            confirmations.since.get_or_insert(sent_at);
+            queries.confirmations.insert(from, message);
             continue;
         }
         ballots::handle_message(control, from, message).await;
@@ -148,8 +163,15 @@ async fn query_peers(control: &Rc<Control>, confirmations: &mut Confirmations) {
             return;
         }
     }
-    if confirmations.are_due(&others) || is_recovering(control).await {
-        for (from, message) in std::mem::take(&mut confirmations.held) {
+    let confirmed = queries.confirmed_by(&others);
+    if confirmed >= mark_reports_before_voting(others.len() + 1) {
+        queries.deadline.get_or_insert(Instant::now() + LATE_REPLY_TIMEOUT);
+    }
+    let is_due = confirmed == others.len()
+        || queries.deadline.is_some_and(|deadline| deadline <= Instant::now())
+        || is_planted(Bug::ConfirmEarly);
+    if is_due || is_recovering(control).await {
+        for (from, message) in std::mem::take(&mut queries.confirmations) {
             ballots::handle_message(control, from, message).await;
         }
     }

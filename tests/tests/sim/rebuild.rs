@@ -468,30 +468,62 @@ fn floor_prevents_resurrection_from_rolled_back_volume() {
     assert!(found > 0, "the floor makes no difference: this test cannot fail");
 }
 
-/// Rolls host 0 back to a state that only host 2 knows to be old, and starts that host a second
-/// after host 1. Host 0 runs alone for `alone_secs` first.
-async fn is_rollback_detected(planted: Planted, alone_secs: u64) -> bool {
-    let mut database = Database::new(1, (3, 3), &["repair.rebuild=false"], planted).await;
-    database.crash(1, Crash::DropAll).await;
+/// A step of a cluster's start.
+#[derive(Clone, Copy, Debug)]
+enum Startup {
+    Start(&'static [usize]),
+    Kill(usize),
+    Freeze(usize),
+    WaitMs(u64),
+}
+
+/// Stops all hosts, rolls host 0 back to a state that only the last host knows to be old, and runs
+/// the steps.
+async fn is_rollback_detected(planted: Planted, hosts: usize, steps: &[Startup]) -> bool {
+    let mut database = Database::new(1, (hosts, hosts), &["repair.rebuild=false"], planted).await;
+    for host in 1..hosts - 1 {
+        database.crash(host, Crash::DropAll).await;
+    }
     sleep_secs(2).await;
     let snapshot = database.disk(0).image(Crash::KeepAll, 0);
     sleep_secs(60).await;
-    for host in [0, 2] {
+    for host in [0, hosts - 1] {
         database.crash(host, Crash::DropAll).await;
     }
     database.replace_disk(0, snapshot);
-    for (host, pause_secs) in [(0, alone_secs), (1, 1), (2, 10)] {
-        database.start(host);
-        sleep_secs(pause_secs).await;
+    for step in steps {
+        match *step {
+            Startup::Start(hosts) => hosts.iter().for_each(|host| database.start(*host)),
+            Startup::Kill(host) => database.crash(host, Crash::DropAll).await,
+            Startup::Freeze(host) => database.pause(host, true),
+            Startup::WaitMs(ms) => sleep(Duration::from_millis(ms)).await,
+        }
     }
+    sleep_secs(10).await;
     database.metric(0, r#"kvasir_node_unfit{reason="put_back"}"#).await == 1.0
 }
 
 #[test]
 fn peer_that_starts_a_second_later_still_reveals_rollback() {
-    for alone_secs in [0, 10] {
-        assert!(run(is_rollback_detected(Planted::default(), alone_secs)), "{alone_secs} s");
+    use Startup::{Freeze, Kill, Start, WaitMs};
+    let peer_is_frozen = [
+        Start(&[1, 2, 3, 4]),
+        WaitMs(5_000),
+        Kill(4),
+        Freeze(3),
+        Start(&[0]),
+        WaitMs(1_400),
+        Start(&[4]),
+    ];
+    let cases: [(usize, &[Startup]); 4] = [
+        (3, &[Start(&[0, 1]), WaitMs(1_000), Start(&[2])]),
+        (3, &[Start(&[0]), WaitMs(10_000), Start(&[1]), WaitMs(1_000), Start(&[2])]),
+        (5, &[Start(&[0, 1]), WaitMs(5_000), Start(&[2]), WaitMs(1_000), Start(&[4])]),
+        (5, &peer_is_frozen),
+    ];
+    for (hosts, steps) in cases {
+        assert!(run(is_rollback_detected(Planted::default(), hosts, steps)), "{steps:?}");
         let early = Planted::bug(Bug::ConfirmEarly);
-        assert!(!run(is_rollback_detected(early, alone_secs)), "{alone_secs} s");
+        assert!(!run(is_rollback_detected(early, hosts, steps)), "{steps:?}");
     }
 }
