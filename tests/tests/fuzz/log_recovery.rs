@@ -59,9 +59,22 @@ fn fix_checksums(input: &mut [u8]) {
     }
 }
 
+/// Applies the steps of a patch, which follow its base's sequence number and the new length.
+fn apply_patch(base: &[u8], mut steps: &[u8]) -> Vec<u8> {
+    let mut value = Vec::new();
+    while !steps.is_empty() {
+        let (literal, part) = steps[4..].split_at(u32_at(steps, 0));
+        value.extend(literal);
+        value.extend(&base[u32_at(part, 0)..][..u32_at(part, 4)]);
+        steps = &part[8..];
+    }
+    value
+}
+
 /// Replays a segment according to the format documentation, independently of the engine.
 fn reference_replay(input: &[u8]) -> Map {
     let (mut map, mut pos) = (Map::new(), SEGMENT_HEADER_BYTES);
+    let mut sequences = BTreeMap::new();
     let is_key = |key: &[u8]| key.len() >= 9 && key.len() >= 9 + usize::from(key[8]);
     while input.len() >= pos + RECORD_HEADER_BYTES + 2 {
         let (length, kind) = (u32_at(input, pos + 4), input[pos + 8]);
@@ -80,7 +93,20 @@ fn reference_replay(input: &[u8]) -> Map {
             3 if is_key(rest) => {
                 map.retain(|stored, _| stored.as_slice() < key || stored.as_slice() >= rest)
             }
+            5 if rest[..8] == [0; 8] => _ = map.insert(key.to_vec(), rest[8..].to_vec()),
+            4 | 5 => {
+                assert_eq!(sequences.get(key), Some(&&rest[..8]), "the base is the last version");
+                let base = &map[key];
+                let value = match kind {
+                    4 => apply_patch(base, &rest[12..]),
+                    _ => [base, &rest[8..]].concat(),
+                };
+                map.insert(key.to_vec(), value);
+            }
             _ => break,
+        }
+        if kind != 3 {
+            sequences.insert(key, &record[13..21]);
         }
         pos += RECORD_HEADER_BYTES + length;
     }
