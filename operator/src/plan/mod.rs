@@ -129,7 +129,10 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     };
     let status = status::status(snapshot, &inputs);
     let is_idle = ["Running", "Hibernated"].contains(&status.phase.as_str());
-    let is_propagating = certificates::plan(snapshot).is_busy() || access::is_propagating(snapshot);
+    // A routine obstacle leaves the cluster ready, but blocks drains until a pass sees it gone.
+    let is_propagating = inputs.obstacle.as_ref().is_some_and(Obstacle::is_routine)
+        || certificates::plan(snapshot).is_busy()
+        || access::is_propagating(snapshot);
     let has_steps = !steps.is_empty();
     let busy =
         is_propagating || has_steps || (status.operation.is_some() && !hibernating) || !is_idle;

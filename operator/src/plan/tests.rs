@@ -5,6 +5,7 @@ mod cut_off;
 mod failed_operations;
 mod lost_kube_nodes;
 mod repair_schedule;
+mod requeue;
 mod scheduling;
 
 use std::collections::{BTreeMap, BTreeSet};
