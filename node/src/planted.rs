@@ -35,6 +35,8 @@ pub enum Bug {
     FloorUnseen,
     /// A starting node trusts its volume as soon as half of the members have confirmed it.
     ConfirmEarly,
+    /// A new member reports ready before its peers have confirmed that it may vote.
+    ReadyBeforeVoting,
     /// A duplicate request is processed again.
     TakeRepeats,
     /// A record that has replaced an agreed tombstone is erased as if it were that tombstone.

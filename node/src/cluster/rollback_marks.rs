@@ -27,7 +27,7 @@ const MARK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How often peers are queried until the mark is confirmed.
 const QUERY_INTERVAL: Duration = Duration::from_millis(200);
-/// How long a starting node waits for its peers before it serves its data.
+/// How long a member that has just started or joined waits for its peers before it serves.
 const STARTUP_TIMEOUT_MS: u64 = 2_000;
 /// How long a node waits for the other members once half of them have confirmed its mark.
 const LATE_REPLY_TIMEOUT: Duration = Duration::from_secs(2);
@@ -62,6 +62,7 @@ impl Queries {
 
 pub(super) async fn run(control: Rc<Control>) {
     let mut queries = Queries::new();
+    let mut member_since_ms = 0;
     loop {
         if control.failed.borrow().is_some() {
             return;
@@ -94,8 +95,16 @@ pub(super) async fn run(control: Rc<Control>) {
         if readiness == Readiness::Ready && !control.confirmed.replace(true) {
             publish(&control);
         }
-        let is_checked = !matches!(readiness, Readiness::AwaitingMarks(_) | Readiness::Recovering);
-        let is_overdue = control.now_ms() >= STARTUP_TIMEOUT_MS && !queries.awaits_late_replies();
+        // The wait begins with membership, or a new member would be ready yet unable to vote.
+        let is_checked = match readiness {
+            Readiness::NotMember => {
+                member_since_ms = control.now_ms();
+                is_planted(Bug::ReadyBeforeVoting)
+            }
+            _ => readiness == Readiness::Ready,
+        };
+        let is_overdue = control.now_ms() >= member_since_ms + STARTUP_TIMEOUT_MS
+            && !queries.awaits_late_replies();
         if control.starting.get() && (is_checked || is_overdue) {
             control.starting.set(false);
             publish(&control);
@@ -105,8 +114,8 @@ pub(super) async fn run(control: Rc<Control>) {
         if control.confirmed.get() {
             tokio::time::sleep(MARK_INTERVAL).await;
         } else {
-            // Wake early for a new document. It may make this node a member, which cannot vote for
-            // its first clients until its mark is confirmed.
+            // Wake early for a new document. It may make this node a member, which does not serve
+            // until its mark is confirmed.
             control.views.wait_for_epoch(epoch + 1, next_round).await;
         }
     }

@@ -30,6 +30,7 @@ mod expiry;
 mod feature_level;
 mod fences;
 mod folding;
+mod formation;
 mod full_disks;
 mod handover;
 mod hinted_handoff;
