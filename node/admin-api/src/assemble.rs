@@ -212,6 +212,7 @@ fn row(id: NodeId, member: Option<&Member>, view: Option<&MemberView>, now_ms: u
         epoch: view.and_then(|view| view.document).map(|document| document.epoch),
         boot: view.map(|view| view.heartbeat.boot),
         mark: view.map(|view| view.mark),
+        generation: view.map(|view| view.generation),
         phi: view.map(|view| (view.phi * 100.0).round() / 100.0),
         version: view.map(|view| view.version.clone()).unwrap_or_default(),
         not_serving: view.and_then(|view| view.not_serving),

@@ -10,7 +10,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{
     DatacenterStatus, FeatureLevelStatus, Loss, OperationStatus, PartitionHealth, RecoverRequest,
-    Safety, SharedMachine,
+    Safety, SharedMachine, Verdict,
 };
 use kvasir_core::gossip;
 use kvasir_core::id::{ClusterId, NodeId};
@@ -239,6 +239,9 @@ pub struct NodeStatus {
     /// The rollback mark that the node last reported.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mark: Option<u64>,
+    /// The generation that the node last reported. It is 0 until a new member serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<u64>,
     /// The failure detector's suspicion level: -log10 of the probability that the node is alive.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub phi: Option<f64>,
@@ -411,6 +414,14 @@ pub struct HandoffLoad {
 impl Status {
     pub(crate) fn members(&self) -> impl Iterator<Item = &NodeStatus> {
         self.nodes.iter().filter(|node| node.member.is_some())
+    }
+
+    /// Whether every member of a new cluster has begun to serve. The verdict alone does not say
+    /// so, since it counts the replicas of a member that is still starting.
+    pub fn has_started(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|cluster| cluster.settled)
+            && self.safety.verdict == Verdict::Safe
+            && self.members().all(|member| member.generation != Some(0))
     }
 
     /// The first line of `kvasir status`: name, verdict and sentence.

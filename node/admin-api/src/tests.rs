@@ -261,6 +261,7 @@ fn status() -> Status {
             epoch: Some(4),
             boot: Some(1),
             mark: Some(17),
+            generation: Some(6),
             phi: Some(0.25),
             version: "0.1.0".to_owned(),
             not_serving: None,
@@ -324,7 +325,7 @@ fn status_json() {
             "http": "127.0.0.1:8100", "peer": "127.0.0.1:8200", "admin": "127.0.0.1:8300",
             "machine": "m1", "rack": "r1", "zone": "z1", "datacenter": "dc1", "weight": 100,
             "partitions": 2, "owned": 0.5, "epoch": 4, "boot": 1, "mark": 17, "phi": 0.25,
-            "version": "0.1.0",
+            "generation": 6, "version": "0.1.0",
             "load": {"diskBytes": 1, "memoryBytes": 0}
         }],
         "operations": []

@@ -178,6 +178,14 @@ impl Sim {
 
     /// Like [`Self::form`], but only the first `hosts` hosts become members.
     pub async fn form_first(&mut self, hosts: usize, n: usize) {
+        self.init(hosts, n).await;
+        for host in 0..hosts {
+            self.wait_until_ready(host).await;
+        }
+    }
+
+    /// Like [`Self::form_first`], but does not wait until the members are ready.
+    pub async fn init(&mut self, hosts: usize, n: usize) {
         for host in 0..self.hosts.len() {
             self.start(host);
         }
@@ -197,9 +205,6 @@ impl Sim {
                 other => assert!(Instant::now() < deadline, "init: {other:?}"),
             }
             tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-        for host in 0..hosts {
-            self.wait_until_ready(host).await;
         }
     }
 

@@ -6,9 +6,7 @@ use std::time::Duration;
 use clap::Args;
 use hyper::Method;
 use kvasir_admin_api::problem::code;
-use kvasir_admin_api::{
-    BucketDefaults, ClusterStatus, InitRequest, NodeStatus, Status, Verdict, routes,
-};
+use kvasir_admin_api::{BucketDefaults, ClusterStatus, InitRequest, NodeStatus, Status, routes};
 use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::ring::document::check::MAX_REPLICATION;
 use tokio::time::{Instant, sleep};
@@ -132,8 +130,7 @@ impl Bootstrap<'_> {
         };
         if let Some(cluster) = &status.cluster {
             self.arguments.check_formed(cluster, &status)?;
-            let is_serving = cluster.settled && status.safety.verdict == Verdict::Safe;
-            return if is_serving || !self.posted { Ok(status) } else { Err(starting()) };
+            return if status.has_started() || !self.posted { Ok(status) } else { Err(starting()) };
         }
         let up: Vec<_> = status.nodes.iter().filter(|node| node.liveness.is_up()).collect();
         if up.len() != self.up_count_since.0 {
