@@ -173,7 +173,10 @@ fn check_retained_objects_are_not_prunable(scenario: &Scenario) {
 
 fn check_smaller_reinstall_keeps_data(kvc: &Kvc<'_>, shell: &Shell) {
     let exported = || {
-        let lines = shell.run("kubectl exec db-default-0 -- kvasir export data").out;
+        // `Available` promises a ready pod, not a particular one. The lowest is the last to leave.
+        let unready = kvc.out_of_service();
+        let pod = kvc.pods().into_keys().find(|pod| !unready.contains(pod)).expect("a ready pod");
+        let lines = shell.run(&format!("kubectl exec {pod} -- kvasir export data")).out;
         let pair = |line: &str| {
             let record: Value = serde_json::from_str(line).expect("JSON");
             (record["key"].to_string(), record["value"].to_string())
@@ -199,6 +202,10 @@ fn check_smaller_reinstall_keeps_data(kvc: &Kvc<'_>, shell: &Shell) {
     kvc.wait_ready(TIMEOUT);
     assert_eq!((kvc.pods().len(), &kvc.object()["status"]["ring"]["members"]), (3, &json!(3)));
     assert_eq!(exported(), written);
+    for (name, pod) in kvc.pods() {
+        let container = &pod["status"]["containerStatuses"][0];
+        assert_eq!(container["restartCount"], 0, "{name} crashed: {container}");
+    }
 }
 
 #[test]
