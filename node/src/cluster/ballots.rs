@@ -234,12 +234,14 @@ pub async fn form(
 ) -> Result<SealedDocument, FormError> {
     let resumed = BootstrapAttempt::resume(&*control.acceptor.lock().await);
     let (mut forming, send) = resumed.unwrap_or_else(|| BootstrapAttempt::start(document));
-    let (sender, mut replies) = mpsc::unbounded_channel();
-    dispatch(control, send, &sender);
+    let mut replies = exchange(control, send);
     let deadline = Instant::now() + CHANGE_TIMEOUT;
     while let Ok(Some((from, message))) = tokio::time::timeout_at(deadline, replies.recv()).await {
         let (send, outcome) = forming.receive(from, message);
-        dispatch(control, send, &sender);
+        // Each phase has its own channel, which closes once all of its calls have ended.
+        if !send.is_empty() {
+            replies = exchange(control, send);
+        }
         match outcome {
             Some(
                 BootstrapOutcome::Formed(document) | BootstrapOutcome::AlreadyFormed(document),

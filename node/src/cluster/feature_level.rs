@@ -81,8 +81,19 @@ async fn raise(control: &Rc<Control>, parent: &SealedDocument) {
 }
 
 /// Returns the highest level that all members of `document` confirm now.
-pub(super) async fn confirmed_level(control: &Control, document: &Document) -> FeatureLevel {
+async fn confirmed_level(control: &Control, document: &Document) -> FeatureLevel {
     FeatureLevel::confirmed_by(ask_all(control, document.members.keys().copied()).await)
+}
+
+/// Returns the level of a new cluster, or else the members that did not respond.
+pub(super) async fn initial_level(
+    control: &Control,
+    first: &Document,
+) -> Result<FeatureLevel, Vec<NodeId>> {
+    let replies = ask_all(control, first.members.keys().copied()).await;
+    let silent = first.members.keys().zip(&replies).filter(|(_, reply)| reply.is_none());
+    let silent = Vec::from_iter(silent.map(|(node, _)| *node));
+    if silent.is_empty() { Ok(FeatureLevel::confirmed_by(replies)) } else { Err(silent) }
 }
 
 async fn ask_all(

@@ -1,12 +1,14 @@
 //! Cluster bootstrap (`POST /v1/cluster/init`): builds the first cluster document from the gossip
 //! of the listed nodes.
 //!
-//! The request is rejected before any vote if a node is undiscovered or this node sees an existing
-//! cluster. If it fails later, the votes stay, and repeating the request completes the attempt.
+//! The request is rejected before any vote if a node is undiscovered or silent, or this node sees
+//! an existing cluster. If it fails later, the votes stay, and repeating the request completes the
+//! attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvasir_admin_api::problem::code;
+use kvasir_admin_api::text::{named, short_id};
 use kvasir_admin_api::{ApiResult, DocumentResponse, InitRequest, Problem};
 use kvasir_core::consensus::BootstrapOutcome;
 use kvasir_core::gossip::MemberView;
@@ -23,10 +25,20 @@ use crate::cluster::{ballots, feature_level};
 
 const WRONG_VOLUME: &str = "start those nodes with empty data directories, or let this node join \
                             their cluster instead of forming one";
+const UNFINISHED: &str = "start every node of the unfinished request and send it again; if one is \
+                          lost, empty the data directories of the nodes that report NOT FORMED";
 
 fn not_ready<T>(detail: String, nodes: Vec<String>, hint: &str) -> ApiResult<T> {
     let problem = Problem::new(code::NODES_NOT_READY, detail).hint(hint);
     Err(Box::new(problem.fact("nodes", nodes)))
+}
+
+fn no_response<T>(nodes: &[NodeId], hint: &str) -> ApiResult<T> {
+    let detail = match nodes {
+        [] => "not all listed nodes responded".to_string(),
+        _ => format!("{} did not respond", named("node", nodes.iter().copied().map(short_id))),
+    };
+    not_ready(detail, nodes.iter().map(ToString::to_string).collect(), hint)
 }
 
 impl Changes {
@@ -43,7 +55,14 @@ impl Changes {
         }
         let cluster = self.new_cluster(&request)?;
         let (mut document, warnings) = Document::first(cluster).map_err(plan_problem)?;
-        document.feature_level = feature_level::confirmed_level(&self.0, &document).await;
+        // Votes cannot be withdrawn, so none is cast for a node that may never return.
+        document.feature_level = match feature_level::initial_level(&self.0, &document).await {
+            Ok(level) => level,
+            Err(silent) => {
+                let hint = "check that every listed node is running, then send the request again";
+                return no_response(&silent, hint);
+            }
+        };
         if request.await_restore {
             document.restores = RestoreLocks::initial();
         }
@@ -68,7 +87,17 @@ impl Changes {
                 let problem = Problem::new(code::ALREADY_FORMED, detail);
                 Err(Box::new(problem.fact("newest", to_json(&newest))))
             }
-            Err(ballots::FormError::Outcome(BootstrapOutcome::Conflict { node, holds })) => {
+            Err(ballots::FormError::Outcome(BootstrapOutcome::Conflict {
+                node,
+                chosen: false,
+                ..
+            })) => {
+                let detail = format!("node {node} has accepted another, unfinished init request");
+                not_ready(detail, vec![node.to_string()], UNFINISHED)
+            }
+            Err(ballots::FormError::Outcome(BootstrapOutcome::Conflict {
+                node, holds, ..
+            })) => {
                 let detail = format!(
                     "node {node} belongs to another cluster, {}; no cluster was formed",
                     holds.cluster_id
@@ -81,12 +110,7 @@ impl Changes {
             Err(ballots::FormError::Outcome(_)) => {
                 problem(code::INTERNAL, "the attempt to form the cluster ended without a result")
             }
-            Err(ballots::FormError::NoResponse(nodes)) => {
-                let nodes = nodes.iter().map(ToString::to_string).collect();
-                let hint =
-                    "check that every listed node is running, then send the same request again";
-                not_ready("not all listed nodes responded".to_string(), nodes, hint)
-            }
+            Err(ballots::FormError::NoResponse(nodes)) => no_response(&nodes, UNFINISHED),
         }
     }
 

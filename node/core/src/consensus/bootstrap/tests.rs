@@ -70,6 +70,29 @@ fn bootstrap_waits_for_every_listed_node() {
 }
 
 #[test]
+fn simultaneous_attempts_with_the_same_nodes_form_one_cluster() {
+    // Each digit of `order` picks the message to deliver next.
+    for mut order in 0..3usize.pow(6) {
+        let (mut nodes, mut attempts, mut queue) = (blank_nodes(3), Vec::new(), Vec::new());
+        for number in 0..3 {
+            let (attempt, send) = BootstrapAttempt::start(document(3, number as u8 + 1));
+            attempts.push(attempt);
+            queue.extend(send.into_iter().map(|(to, message)| (number, to, message)));
+        }
+        while !queue.is_empty() {
+            let (number, to, message) = queue.remove(order % 3 * 4 % queue.len());
+            order /= 3;
+            let step = nodes.get_mut(&to).unwrap().handle(node(0), message);
+            let Some(reply) = step.reply else { continue };
+            let (send, _) = attempts[number].receive(to, reply);
+            queue.extend(send.into_iter().map(|(to, message)| (number, to, message)));
+        }
+        let formed = nodes[&node(0)].newest().expect("a cluster");
+        assert!(nodes.values().all(|acceptor| acceptor.newest() == Some(formed)));
+    }
+}
+
+#[test]
 fn accepted_first_document_survives_restart_without_taking_effect() {
     let mut nodes = blank_nodes(1);
     let first = document(2, 1);

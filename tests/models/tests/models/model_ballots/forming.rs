@@ -1,6 +1,6 @@
 //! Model of cluster formation. Two initial cluster documents compete for overlapping sets of nodes.
 //! The initiator of either may crash, and a node that has accepted the document may resume the
-//! attempt.
+//! attempt. Requests arrive in any order, as from versions that do not ask the arbiter first.
 //!
 //! Runs the real `BootstrapAttempt` and `Acceptor` over every pair of overlapping subsets of three
 //! nodes, and of four nodes. Four nodes crash only if `KVASIR_MODEL_SCALE` is above 1.
@@ -135,7 +135,11 @@ impl Rivals {
         if self.majority_is_enough && attempt.accepted > document.members.len() / 2 {
             world.formed.insert(document.hash());
         }
-        for (to, message) in send.drain(..) {
+        if *attempt.bootstrap.document() != document {
+            attempt.undelivered = Attempt::new(document).undelivered;
+        }
+        send.retain(|(_, message)| !matches!(message, ConsensusMessage::Init { .. }));
+        for (to, message) in send {
             world.nodes[usize::from(to.as_bytes()[0] - 1)].handle(id(node), message);
         }
         if accepted { "accepted" } else { "holds another" }
