@@ -424,6 +424,13 @@ impl Status {
             && self.members().all(|member| member.generation != Some(0))
     }
 
+    /// Whether a new member is up and about to serve.
+    pub fn has_starting_member(&self) -> bool {
+        self.members().any(|member| {
+            member.liveness.is_up() && member.generation == Some(0) && !member.is_rolled_back()
+        })
+    }
+
     /// The first line of `kvasir status`: name, verdict and sentence.
     pub fn headline(&self) -> String {
         let label = self.safety.verdict.label();

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use hyper::Method;
 use kvasir::planted::{Bug, Planted};
 use kvasir_admin_api::{Status, Verdict};
 use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::sim::{Sim, run};
+use serde_json::{Value, json};
 use tokio::time::sleep;
 
 /// Three hosts, with a slow link between the last two.
@@ -37,7 +39,7 @@ fn new_cluster_takes_atomic_writes_once_its_nodes_are_ready() {
     assert_eq!(run(first_atomic_write(Planted::bug(Bug::ReadyBeforeVoting), 800)), 503);
 }
 
-/// `kvasir init` returns on this condition.
+/// `kvasir init` returns on these conditions: if it formed the cluster, and if it found it formed.
 #[test]
 fn status_says_started_only_once_all_members_are_ready() {
     run(async {
@@ -47,11 +49,13 @@ fn status_says_started_only_once_all_members_are_ready() {
         for _ in 0..1_000 {
             let response = sim.admin(0, Method::GET, "/v1/status", None).await.expect("a response");
             let status: Status = serde_json::from_slice(&response.body).expect("a status");
-            if status.has_started() {
+            if status.has_started() || !status.has_starting_member() {
                 for host in 0..3 {
                     let probe = sim.admin(host, Method::GET, "/readyz", None).await;
                     assert_eq!(probe.expect("a response").status, 200, "host {host}");
                 }
+            }
+            if status.has_started() {
                 assert!(was_safe_before, "the verdict would have done: this test cannot fail");
                 return;
             }
@@ -61,4 +65,54 @@ fn status_says_started_only_once_all_members_are_ready() {
         }
         panic!("the cluster did not start");
     });
+}
+
+/// Three empty nodes that have discovered each other.
+async fn unformed(seed: u64) -> Sim {
+    let mut sim = Sim::new(seed, 3, &[]);
+    (0..3).for_each(|host| sim.start(host));
+    sleep(Duration::from_secs(5)).await;
+    sim
+}
+
+/// Asks `host` to form a cluster of the hosts in `members`, and returns the status and the body.
+async fn init(sim: &Sim, host: usize, members: &[usize]) -> (u16, Value) {
+    let nodes = Vec::from_iter(members.iter().map(|member| format!("n{member}:8099")));
+    let body = json!({ "clusterName": "sim", "replication": { "dc1": 2 }, "nodes": nodes });
+    let response = sim.admin(host, Method::POST, "/v1/cluster/init", Some(body)).await;
+    let response = response.expect("a response");
+    (response.status, serde_json::from_slice(&response.body).expect("JSON"))
+}
+
+#[test]
+fn simultaneous_init_requests_form_one_cluster() {
+    for seed in 1..=4 {
+        run(async {
+            let sim = unformed(seed).await;
+            let replies = join_all((0..3).map(|host| init(&sim, host, &[0, 1, 2]))).await;
+            let formed = Vec::from_iter(replies.iter().filter(|(status, _)| *status == 200));
+            let id = &formed.first().unwrap_or_else(|| panic!("{replies:?}")).1["hash"];
+            assert!(id.is_string() && formed.iter().all(|(_, body)| body["hash"] == *id));
+            for host in 0..3 {
+                sim.wait_until_ready(host).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn init_with_a_silent_node_names_it_and_does_not_block_the_others() {
+    for silent in 0..3 {
+        run(async {
+            let sim = unformed(1).await;
+            let others = [(silent + 1) % 3, (silent + 2) % 3];
+            let id = sim.node_id(silent).await.to_string();
+            sim.isolate(silent);
+            let (status, refusal) = init(&sim, others[0], &[0, 1, 2]).await;
+            assert_eq!((status, &refusal["nodes"]), (503, &json!([id])), "{refusal}");
+            assert_eq!(refusal["detail"], format!("node {id:.8} did not respond"));
+            let (status, body) = init(&sim, others[0], &others).await;
+            assert_eq!(status, 200, "{body}");
+        });
+    }
 }

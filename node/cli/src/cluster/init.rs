@@ -130,7 +130,10 @@ impl Bootstrap<'_> {
         };
         if let Some(cluster) = &status.cluster {
             self.arguments.check_formed(cluster, &status)?;
-            return if status.has_started() || !self.posted { Ok(status) } else { Err(starting()) };
+            // A cluster that was formed earlier may be degraded, or only a moment old.
+            let is_done =
+                if self.posted { status.has_started() } else { !status.has_starting_member() };
+            return if is_done { Ok(status) } else { Err(starting()) };
         }
         let up: Vec<_> = status.nodes.iter().filter(|node| node.liveness.is_up()).collect();
         if up.len() != self.up_count_since.0 {
