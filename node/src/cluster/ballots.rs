@@ -126,12 +126,24 @@ async fn finish_step(
     step.reply
 }
 
+/// Drops a vote for a first document that has lost. A node gossips a cluster ID only after it has
+/// stored a chosen document.
+fn drop_void_vote(control: &Control, acceptor: &mut Acceptor) {
+    if acceptor.state().init.is_some() {
+        let members = control.gossip.borrow().members(control.now_ms());
+        for member in members.iter().filter(|member| !member.cluster.is_nil()) {
+            acceptor.observe_cluster_of(member.id, member.cluster);
+        }
+    }
+}
+
 pub(super) async fn handle_message(
     control: &Control,
     from: NodeId,
     message: ConsensusMessage,
 ) -> Option<ConsensusMessage> {
     let mut acceptor = control.acceptor.lock().await;
+    drop_void_vote(control, &mut acceptor);
     let step = acceptor.handle(from, message);
     finish_step(control, &mut acceptor, step).await
 }
@@ -140,6 +152,7 @@ pub(super) async fn handle_message(
 pub(super) async fn adopt(control: &Control, document: SealedDocument) -> bool {
     let epoch = document.epoch;
     let mut acceptor = control.acceptor.lock().await;
+    drop_void_vote(control, &mut acceptor);
     let step = acceptor.adopt(document);
     finish_step(control, &mut acceptor, step).await;
     drop(acceptor);

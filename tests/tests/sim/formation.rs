@@ -116,3 +116,26 @@ fn init_with_a_silent_node_names_it_and_does_not_block_the_others() {
         });
     }
 }
+
+#[test]
+fn node_that_voted_for_a_losing_first_document_can_join() {
+    run(async {
+        let sim = unformed(1).await;
+        let mut hosts = Vec::new();
+        for host in 0..3 {
+            hosts.push((sim.node_id(host).await, host));
+        }
+        hosts.sort();
+        let [(id, loser), (_, first), (_, second)] = hosts[..] else { unreachable!() };
+        assert_eq!(init(&sim, first, &[first, second]).await.0, 200);
+        // The lowest node votes first, and gossip has not told it of the cluster yet.
+        let (_, refusal) = init(&sim, loser, &[0, 1, 2]).await;
+        assert!(refusal["detail"].to_string().contains("belongs to another cluster"), "{refusal}");
+        assert!(refusal["hint"].to_string().contains("ring apply join"), "{refusal}");
+        sim.wait_until_ready(first).await;
+        let join = json!({ "id": "join", "kind": "join", "node": id });
+        let response = sim.admin(first, Method::POST, "/v1/operations", Some(join)).await;
+        assert_eq!(response.expect("a response").status / 100, 2);
+        sim.wait_until_ready(loser).await;
+    });
+}

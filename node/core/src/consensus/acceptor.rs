@@ -271,6 +271,16 @@ impl Acceptor {
         }
     }
 
+    /// Learns that `node` has adopted a document of `cluster`. It will never accept a first document
+    /// of another cluster, so a vote for one that lists it is void, and this node is free to join.
+    /// The state need not be stored.
+    pub fn observe_cluster_of(&mut self, node: NodeId, cluster: ClusterId) {
+        let has_lost = |first: &mut SealedDocument| {
+            first.cluster_id != cluster && first.members.contains_key(&node)
+        };
+        self.state.init.take_if(has_lost);
+    }
+
     /// Votes for a recovery that was planned on this node's standing `seen`, unless that has
     /// changed. If it returns true, the state must be stored.
     pub fn vote_for_era(&mut self, seen: StandingId, vote: EraVote) -> bool {

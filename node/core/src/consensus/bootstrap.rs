@@ -7,7 +7,8 @@
 //! The listed node with the lowest ID, the *arbiter*, is asked before the others. Attempts with the
 //! same nodes therefore all continue with the document that reached it first. Partly accepted
 //! documents with different nodes can block each other until an administrator wipes the nodes that
-//! accepted one of them. Those nodes hold no data yet.
+//! accepted one of them. Those nodes hold no data yet. If one of the documents wins, the votes for
+//! the others become void: see [`Acceptor::observe_cluster_of`].
 
 use std::collections::BTreeSet;
 

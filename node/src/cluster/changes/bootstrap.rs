@@ -23,8 +23,8 @@ use rand::Rng;
 use super::{Changes, RESPONSE_TIMEOUT, member, problem, to_json};
 use crate::cluster::{ballots, feature_level};
 
-const WRONG_VOLUME: &str = "start those nodes with empty data directories, or let this node join \
-                            their cluster instead of forming one";
+const JOIN_INSTEAD: &str = "add this node to that cluster with `kvasir ring apply join`; a separate \
+                            cluster needs its own nodes and node.seeds";
 const UNFINISHED: &str = "start every node of the unfinished request and send it again; if one is \
                           lost, empty the data directories of the nodes that report NOT FORMED";
 
@@ -55,7 +55,7 @@ impl Changes {
         }
         let cluster = self.new_cluster(&request)?;
         let (mut document, warnings) = Document::first(cluster).map_err(plan_problem)?;
-        // Votes cannot be withdrawn, so none is cast for a node that may never return.
+        // A vote binds its node, so none is cast for a node that may never return.
         document.feature_level = match feature_level::initial_level(&self.0, &document).await {
             Ok(level) => level,
             Err(silent) => {
@@ -102,7 +102,7 @@ impl Changes {
                     "node {node} belongs to another cluster, {}; no cluster was formed",
                     holds.cluster_id
                 );
-                not_ready(detail, vec![node.to_string()], WRONG_VOLUME)
+                not_ready(detail, vec![node.to_string()], JOIN_INSTEAD)
             }
             Err(ballots::FormError::Outcome(BootstrapOutcome::Refused {
                 node, detail, ..
@@ -177,11 +177,13 @@ impl Changes {
             return Ok(());
         }
         let nodes = formed.iter().map(|m| m.id.to_string()).collect();
+        let names = named("node", formed.iter().map(|m| short_id(m.id)));
         let clusters: BTreeSet<String> =
             formed.iter().filter(|m| !m.cluster.is_nil()).map(|m| m.cluster.to_string()).collect();
         let clusters = clusters.into_iter().collect::<Vec<_>>().join(", ");
-        let detail = format!("some discovered nodes already belong to a cluster: {clusters}");
-        not_ready(detail, nodes, WRONG_VOLUME)
+        let detail =
+            format!("some discovered nodes already belong to a cluster: {clusters} ({names})");
+        not_ready(detail, nodes, JOIN_INSTEAD)
     }
 }
 

@@ -93,6 +93,18 @@ fn simultaneous_attempts_with_the_same_nodes_form_one_cluster() {
 }
 
 #[test]
+fn vote_is_void_only_once_a_listed_node_belongs_to_another_cluster() {
+    let (first, other) = (document(3, 1), document(4, 2));
+    let mut voter = Acceptor::start(AcceptorState::blank(node(0)));
+    voter.handle(node(0), ConsensusMessage::Init { document: first.clone() });
+    voter.observe_cluster_of(node(1), first.cluster_id);
+    voter.observe_cluster_of(node(3), other.cluster_id);
+    assert!(voter.adopt(other.clone()).refused.is_some());
+    voter.observe_cluster_of(node(1), other.cluster_id);
+    assert_eq!(voter.adopt(other.clone()).adopted, Some(other));
+}
+
+#[test]
 fn accepted_first_document_survives_restart_without_taking_effect() {
     let mut nodes = blank_nodes(1);
     let first = document(2, 1);
