@@ -183,6 +183,52 @@ fn status(nodes: &[Value]) -> Value {
     })
 }
 
+/// Runs `kvasir init` against a node that refuses with `code`, and is then found in a degraded
+/// cluster with `settings`.
+async fn init_refused_with(http_status: u16, code: &str, settings: Value) -> Result<Exit, Failure> {
+    let refusal = json!({"title": "t", "status": http_status, "code": code, "detail": "d"});
+    let unformed = status(&[(); 3].map(|()| node(MEMBER, "")));
+    let mut formed = unformed.clone();
+    formed["cluster"] = json!({
+        "clusterId": MEMBER, "clusterName": "kvasir", "epoch": 1, "documentHash": "",
+        "settled": true, "members": 3, "membersUp": 2, "replication": {"dc": 3}, "partitionBits": 6,
+        "defaults": kvasir_admin_api::DefaultsStatus::from(&Default::default()),
+    });
+    formed["cluster"].as_object_mut().unwrap().extend(settings.as_object().unwrap().clone());
+    let has_refused = std::cell::Cell::new(false);
+    let (admin, _) = serve(move |head| match head.contains("POST /v1/cluster/init") {
+        true => {
+            has_refused.set(true);
+            (http_status, refusal.clone())
+        }
+        false => (200, if has_refused.get() { &formed } else { &unformed }.clone()),
+    })
+    .await;
+    command(&["init", "--nodes", "3", "--wait", "10s", "--admin", &admin]).await
+}
+
+#[test]
+fn init_fails_if_another_request_forms_the_cluster_with_other_settings() {
+    run_local(async {
+        assert_eq!(init_refused_with(409, "already_formed", json!({})).await, Ok(Exit::Ok));
+        for (settings, message) in [
+            (json!({"clusterName": "typo"}), "is named typo"),
+            (json!({"replication": {"dc": 1}}), "has replication factors"),
+            (json!({"restores": kvasir_core::ring::RestoreLocks::initial()}), "awaits a restore"),
+        ] {
+            let failure = init_refused_with(409, "already_formed", settings).await.unwrap_err();
+            assert!(failure.exit == Exit::Error && failure.message.contains(message), "{failure}");
+        }
+    });
+}
+
+/// Behind a load balancer, a spare node refuses the request and a member then gives the status.
+#[test]
+fn init_refused_by_a_spare_node_accepts_the_existing_degraded_cluster() {
+    let outcome = init_refused_with(503, "nodes_not_ready", json!({"clusterName": "prod"}));
+    assert_eq!(run_local(outcome), Ok(Exit::Ok));
+}
+
 fn document() -> Value {
     let member = json!({"machine": "m", "weight": 1});
     json!({"epoch": 1, "hash": "h", "document": {

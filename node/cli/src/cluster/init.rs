@@ -76,7 +76,7 @@ fn replicas(text: &str) -> Result<(Option<String>, u32), String> {
 pub async fn init(arguments: &Init) -> Result<Exit, Failure> {
     let (client, started) = (arguments.admin.client()?, Instant::now());
     let mut bootstrap =
-        Bootstrap { arguments, client, up_count_since: (0, started), posted: false };
+        Bootstrap { arguments, client, up_count_since: (0, started), sent: Sent::Nothing };
     let mut last_message = String::new();
     let status = loop {
         match bootstrap.step().await {
@@ -92,7 +92,7 @@ pub async fn init(arguments: &Init) -> Result<Exit, Failure> {
             outcome => break outcome?,
         }
     };
-    let headline = if bootstrap.posted {
+    let headline = if bootstrap.sent != Sent::Nothing {
         "the cluster is formed"
     } else {
         "the cluster was already formed; nothing changed"
@@ -112,8 +112,18 @@ struct Bootstrap<'a> {
     client: Client,
     /// The number of nodes that are up, and when that number last changed.
     up_count_since: (usize, Instant),
-    /// Whether this command has sent the init request.
-    posted: bool,
+    sent: Sent,
+}
+
+/// What became of this command's latest init request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Sent {
+    Nothing,
+    /// It was refused or got no response, and may yet take effect.
+    Unconfirmed,
+    Accepted,
+    /// Another request formed the cluster.
+    Overtaken,
 }
 
 impl Bootstrap<'_> {
@@ -129,11 +139,21 @@ impl Bootstrap<'_> {
             )
         };
         if let Some(cluster) = &status.cluster {
-            self.arguments.check_formed(cluster, &status)?;
+            if self.sent == Sent::Overtaken {
+                self.arguments.check_defaults_too(cluster, &status)?;
+            } else {
+                self.arguments.check_formed(cluster, &status)?;
+            }
             // A cluster that was formed earlier may be degraded, or only a moment old.
-            let is_done =
-                if self.posted { status.has_started() } else { !status.has_starting_member() };
+            let is_done = match self.sent {
+                Sent::Accepted => status.has_started(),
+                _ => !status.has_starting_member(),
+            };
             return if is_done { Ok(status) } else { Err(starting()) };
+        }
+        // Behind a load balancer, the status may come from a node that has not heard yet.
+        if matches!(self.sent, Sent::Accepted | Sent::Overtaken) {
+            return Err(starting());
         }
         let up: Vec<_> = status.nodes.iter().filter(|node| node.liveness.is_up()).collect();
         if up.len() != self.up_count_since.0 {
@@ -149,7 +169,7 @@ impl Bootstrap<'_> {
         }
         let body = serde_json::to_vec(&request).expect("plain data always has a JSON form").into();
         let headers = vec![("content-type", "application/json".to_owned())];
-        self.posted = true;
+        self.sent = Sent::Unconfirmed;
         let reply = self
             .client
             .send(&ApiRequest {
@@ -159,11 +179,12 @@ impl Bootstrap<'_> {
                 ..ApiRequest::get(routes::INIT)
             })
             .await?;
-        Err(if reply.status == 200 || reply.is_problem(code::ALREADY_FORMED) {
-            starting()
-        } else {
-            Failure::from(&reply)
-        })
+        self.sent = match reply.status {
+            200 => Sent::Accepted,
+            _ if reply.is_problem(code::ALREADY_FORMED) => Sent::Overtaken,
+            _ => return Err(Failure::from(&reply)),
+        };
+        Err(starting())
     }
 }
 
@@ -228,6 +249,21 @@ impl Init {
             }),
             await_restore: self.await_restore,
         })
+    }
+
+    /// Like [`Self::check_formed`], but also for the settings that the arguments leave out.
+    fn check_defaults_too(&self, cluster: &ClusterStatus, status: &Status) -> Result<(), Failure> {
+        let mut explicit = self.clone();
+        explicit.name.get_or_insert_with(|| DEFAULT_NAME.to_owned());
+        explicit.replicas.insert(0, (None, DEFAULT_REPLICAS));
+        explicit.r.get_or_insert(ConsistencyLevel::Quorum);
+        explicit.w.get_or_insert(ConsistencyLevel::Quorum);
+        explicit.check_formed(cluster, status)?;
+        if !self.await_restore && !cluster.restores.is_empty() {
+            let hint = "run `kvasir backup restore`; a new cluster needs empty data directories";
+            return Err(Failure::error("the cluster is already formed and awaits a restore", hint));
+        }
+        Ok(())
     }
 
     /// Fails if the existing cluster does not match the arguments.
