@@ -69,7 +69,7 @@ pub enum FrameAction {
     Drop,
     /// Deliver after this delay, without holding up later frames.
     Delay(Duration),
-    /// Deliver now, and again after this delay.
+    /// Deliver now, and again after this delay if the connection is still open.
     Duplicate(Duration),
 }
 

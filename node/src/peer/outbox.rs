@@ -46,8 +46,11 @@ impl OutgoingFrame {
 #[derive(Debug)]
 enum QueuedFrame {
     Pending(OutgoingFrame),
-    /// A frame that skips fault injection: a close frame, or one already delayed or duplicated.
+    /// A frame that skips fault injection: a close frame, or one already delayed.
     Encoded(Bytes),
+    /// An injected duplicate, and the number of the connection that carried its original. No other
+    /// connection sends it, since no network could, and duplicates are detected per connection.
+    Duplicate(Bytes, u64),
 }
 
 /// A queue between many senders and one writer, all on the same thread.
@@ -56,6 +59,8 @@ pub(super) struct Outbox {
     queue: RefCell<VecDeque<QueuedFrame>>,
     bytes: UnreadBytes,
     closing: Cell<bool>,
+    /// The number of the current connection. A link keeps its outbox when it reconnects.
+    connection: Cell<u64>,
     writer: RefCell<Option<Waker>>,
     dequeued: tokio::sync::Notify,
 }
@@ -152,7 +157,7 @@ impl Outbox {
             .into_iter()
             .filter_map(|item| match item {
                 QueuedFrame::Pending(outgoing) => Some(outgoing.header.request_id),
-                QueuedFrame::Encoded(_) => None,
+                QueuedFrame::Encoded(_) | QueuedFrame::Duplicate(..) => None,
             })
             .collect()
     }
@@ -183,7 +188,7 @@ impl Outbox {
 fn item_bytes(item: &QueuedFrame) -> u64 {
     let bytes = match item {
         QueuedFrame::Pending(outgoing) => outgoing.bytes(),
-        QueuedFrame::Encoded(frame) => frame.len(),
+        QueuedFrame::Encoded(frame) | QueuedFrame::Duplicate(frame, _) => frame.len(),
     };
     bytes as u64
 }
@@ -209,6 +214,7 @@ impl FrameWriter {
         writer: &mut W,
         on_dequeued: &dyn Fn(u64, bool),
     ) -> io::Result<()> {
+        outbox.connection.set(outbox.connection.get() + 1);
         let mut buffer = BytesMut::new();
         while outbox.ready().await {
             let mut frames = 0;
@@ -242,7 +248,8 @@ impl FrameWriter {
     ) -> bool {
         let mut outgoing = match item {
             QueuedFrame::Pending(outgoing) => outgoing,
-            QueuedFrame::Encoded(frame) => {
+            QueuedFrame::Duplicate(_, of) if of != outbox.connection.get() => return false,
+            QueuedFrame::Encoded(frame) | QueuedFrame::Duplicate(frame, _) => {
                 buffer.extend_from_slice(&frame);
                 return true;
             }
@@ -261,24 +268,14 @@ impl FrameWriter {
         match self.net.frame_action(self.from, self.to, outgoing.bytes()) {
             FrameAction::Deliver => return frame::append(&outgoing.header, &outgoing.body, buffer),
             FrameAction::Drop => {}
-            FrameAction::Delay(delay) => self.send_later(outbox, &outgoing, delay),
+            FrameAction::Delay(delay) => send_later(outbox, &outgoing, delay, QueuedFrame::Encoded),
             FrameAction::Duplicate(delay) => {
-                self.send_later(outbox, &outgoing, delay);
+                let of = outbox.connection.get();
+                send_later(outbox, &outgoing, delay, |frame| QueuedFrame::Duplicate(frame, of));
                 return frame::append(&outgoing.header, &outgoing.body, buffer);
             }
         }
         false
-    }
-
-    fn send_later(&self, outbox: &Rc<Outbox>, outgoing: &OutgoingFrame, delay: Duration) {
-        let Some(frame) = frame::encode(&outgoing.header, &outgoing.body) else { return };
-        let outbox = Rc::downgrade(outbox);
-        tokio::task::spawn_local(async move {
-            sleep(delay).await;
-            if let Some(outbox) = outbox.upgrade() {
-                outbox.push_encoded(frame);
-            }
-        });
     }
 
     /// Writes all of `bytes`. Each write must make progress within the stall timeout.
@@ -297,4 +294,20 @@ impl FrameWriter {
         }
         timeout(self.stall, writer.flush()).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
+}
+
+fn send_later(
+    outbox: &Rc<Outbox>,
+    outgoing: &OutgoingFrame,
+    delay: Duration,
+    queued_as: impl FnOnce(Bytes) -> QueuedFrame,
+) {
+    let Some(frame) = frame::encode(&outgoing.header, &outgoing.body) else { return };
+    let (outbox, item) = (Rc::downgrade(outbox), queued_as(frame));
+    tokio::task::spawn_local(async move {
+        sleep(delay).await;
+        if let Some(outbox) = outbox.upgrade() {
+            outbox.enqueue(item);
+        }
+    });
 }

@@ -77,6 +77,29 @@ fn calls_handle_lost_delayed_and_duplicated_frames() {
     });
 }
 
+/// No network moves bytes from one connection to the next, and a node detects duplicates only
+/// within a connection. Injecting that would make the simulation report an impossible failure.
+#[test]
+fn injected_duplicate_ends_with_its_connection() {
+    // The first connection ends after 0.4 s, and the second opens after 0.6 s.
+    for delay in [Duration::from_millis(500), Duration::from_millis(700)] {
+        run(async {
+            let net = MemoryNet::new();
+            let limits = PoolLimits { idle: Duration::from_millis(400), ..PoolLimits::default() };
+            let hello = Hello::blank(id(1), 1, 1);
+            let a = TestNode::with(&net, hello, limits, ListenerLimits::default());
+            let b = TestNode::start(&net, 2);
+            net.set_frame_filter(Some(Rc::new(move |_, _, _| FrameAction::Duplicate(delay))));
+            assert_eq!(a.read(&b, "0", "k").await, set("k"));
+            net.set_frame_filter(None);
+            sleep(Duration::from_millis(600)).await;
+            assert_eq!(a.read(&b, "0", "l").await, set("l"));
+            sleep(SECOND).await;
+            assert_eq!((net.dials(), b.echo.handled.get()), (2, 2), "{delay:?}");
+        });
+    }
+}
+
 #[test]
 fn pool_cancels_dropped_calls_and_closes_idle_connections() {
     run(async {
