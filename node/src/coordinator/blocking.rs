@@ -12,6 +12,7 @@ use std::sync::MutexGuard;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kvasir_core::redis::list::ListOp;
 use kvasir_core::redis::pop::Pop;
 use kvasir_core::redis::{Expiry, KeyCommand, KeyOp, OpResult, Output};
@@ -29,6 +30,7 @@ use super::worker::Worker;
 use super::worker::plan::Plan;
 use super::write::commands::build_index;
 use super::{read, route, watch};
+use crate::peer::PopReport;
 
 /// The time between reads, which bounds the delay after a lost notification.
 const READ_INTERVAL: Duration = Duration::from_secs(1);
@@ -75,6 +77,10 @@ pub(super) fn start(worker: &Worker, request: PopRequest) -> Result<PendingPop, 
 }
 
 impl Worker {
+    pub fn pop_report(&self, bucket: &Bytes) -> PopReport {
+        self.serial.waiters.lock().report(bucket, Instant::now())
+    }
+
     /// Waits until no items are on their way. A dispatcher also serves other workers' clients.
     pub async fn finish_pops(&self, deadline: Instant) {
         while !self.serial.waiters.lock().is_idle() && Instant::now() < deadline {
@@ -194,7 +200,8 @@ impl<'a> Dispatcher<'a> {
 
     /// Like the other steps, fails only if nothing was stored.
     async fn pop(&mut self, batch: Vec<(Tick, Pop)>) -> Result<(), RequestError> {
-        let outcome = self.write(batch.iter().map(|(_, pop)| pop.op().into()).collect()).await;
+        let outcome =
+            self.write(batch.iter().map(|(_, pop)| pop.op().into()).collect(), None).await;
         let (mut table, name) = (self.table(), &self.name);
         match outcome {
             Ok((results, incarnation)) => {
@@ -243,7 +250,7 @@ impl<'a> Dispatcher<'a> {
                 return Err(error);
             }
         }
-        self.table().finish_undo(&self.name, all.len());
+        self.table().finish_undo(&self.name, &all, Instant::now());
         Ok(())
     }
 
@@ -261,29 +268,37 @@ impl<'a> Dispatcher<'a> {
         // The TTL has ended with the key's last item. It returns unless the key is in use again.
         if let Some(at_ms) = expires_ms {
             let watch = KeyCommand::from(KeyOp::Watch).returning_value();
-            let (mut read, _) =
-                self.write([watch].into()).await.map_err(RequestError::into_atomic_read_error)?;
+            let (mut read, _) = self
+                .write([watch].into(), Some(incarnation))
+                .await
+                .map_err(RequestError::into_atomic_read_error)?;
             if let OpResult { kind: None, output: Output::Fingerprint(absent), .. } = read.remove(0)
             {
                 let ops = [KeyOp::RequireUnchanged(absent)]
                     .into_iter()
                     .chain(undo.clone())
                     .chain([KeyOp::SetExpiry(Expiry::At(at_ms))]);
-                let (results, _) = self.write(ops.map(Into::into).collect()).await?;
+                let (results, _) =
+                    self.write(ops.map(Into::into).collect(), Some(incarnation)).await?;
                 if results[0].is_applied() {
                     return Ok(results);
                 }
             }
         }
-        Ok(self.write(undo.map(Into::into).collect()).await?.0)
+        Ok(self.write(undo.map(Into::into).collect(), Some(incarnation)).await?.0)
     }
 
-    /// Runs commands atomically. Returns a result for each, and the bucket's incarnation.
+    /// Runs commands atomically. Returns a result for each, and the bucket's incarnation, which
+    /// must be the `required` one, if any.
     async fn write(
         &mut self,
         commands: InlineVec<KeyCommand>,
+        required: Option<u64>,
     ) -> Result<(InlineVec<OpResult>, u64), RequestError> {
         let (plan, (bucket, key), count) = (self.plan()?, self.name.clone(), commands.len());
+        if required.is_some_and(|incarnation| incarnation != plan.incarnation()) {
+            return Err(RequestError::Moved { epoch: plan.view.epoch() });
+        }
         let deadline = Instant::now() + self.timeout;
         let request = KeyRequest::Update(UpdateRequest { bucket, key, commands, deadline });
         let outcome = match plan.view.left {

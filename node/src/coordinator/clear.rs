@@ -4,6 +4,9 @@
 //! A small one is deleted key by key, which is just as fast and affects no other bucket. That is
 //! also the fallback if the document cannot record a clear, or if the unreachable members could
 //! acknowledge writes by themselves, which the clear would then erase.
+//!
+//! Deletes miss the items that a blocking pop has taken, which go back if its client leaves. So they
+//! are followed by a wait for those pops, and repeated if any items went back.
 
 use std::time::Duration;
 
@@ -36,6 +39,8 @@ pub enum ClearError<E> {
         "the bucket was cleared, but too few members confirmed it: writes that only the others acknowledge will be cleared too"
     )]
     Unconfirmed,
+    #[error("keys were deleted, but blocking pops may still put their items back")]
+    PopsMayReturn,
 }
 
 /// The result of one [`step`].
@@ -79,20 +84,39 @@ pub async fn step<E>(
             }
         }
     }
-    let bucket = Bytes::copy_from_slice(name);
-    let page = coordinator
-        .list(ListRequest::keys(bucket.clone(), from.unwrap_or(0), PAGE_KEYS, deadline))
-        .await?;
+    let (bucket, mut keys) = (&Bytes::copy_from_slice(name), 0);
+    let mut list_deadline = deadline;
+    loop {
+        let (began, start) = (Instant::now(), (from.unwrap_or(0), list_deadline));
+        let page = delete_page(coordinator, bucket, start, (timeout, &check_timely)).await?;
+        keys += page.keys;
+        if coordinator.await_pops(bucket, began, timeout).await {
+            return Ok(ClearProgress { keys, ..page });
+        } else if Instant::now() >= deadline {
+            return Err(ClearError::PopsMayReturn);
+        }
+        list_deadline = Instant::now() + timeout;
+    }
+}
+
+/// Lists one page of keys by the deadline, and deletes each of them.
+async fn delete_page(
+    coordinator: &dyn Coordinator,
+    bucket: &Bytes,
+    (from, deadline): (u64, Instant),
+    (timeout, check_timely): (Duration, impl Fn() -> Result<(), Overdue>),
+) -> Result<ClearProgress, RequestError> {
+    let page =
+        coordinator.list(ListRequest::keys(bucket.clone(), from, PAGE_KEYS, deadline)).await?;
     if page.lacks_owners() {
         // Fail, or partitions without a reachable owner would silently keep their keys.
-        let error = RequestError::QuorumNotReached {
+        return Err(RequestError::QuorumNotReached {
             acks: 0,
             required: 1,
             shortages: Vec::new(),
             unreachable: Vec::new(),
             may_be_stored: false,
-        };
-        return Err(error.into());
+        });
     }
     let deleted = run_concurrently(page.keys, async |listed| {
         let deadline = Instant::now() + timeout;

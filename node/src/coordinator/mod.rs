@@ -37,6 +37,8 @@ mod watch;
 mod worker;
 mod write;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 
@@ -164,6 +166,15 @@ impl Coordinator for Worker {
         deadline: Instant,
     ) -> LocalBoxFuture<'a, Option<Vec<NodeId>>> {
         Box::pin(survey::fence(self, bucket, epoch, deadline))
+    }
+
+    fn await_pops<'a>(
+        &'a self,
+        bucket: &'a Bytes,
+        since: Instant,
+        timeout: Duration,
+    ) -> LocalBoxFuture<'a, bool> {
+        Box::pin(survey::await_pops(self, bucket, since, timeout))
     }
 
     fn broadcast_script_request(

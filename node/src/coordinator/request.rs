@@ -513,6 +513,15 @@ pub trait Coordinator {
         epoch: u64,
         deadline: Instant,
     ) -> LocalBoxFuture<'a, Option<Vec<NodeId>>>;
+    /// Waits for the bucket's blocking pops that are under way. Returns whether they ended within
+    /// `timeout`, and no items have gone back after `since`. A member is ignored if it does not
+    /// respond within a quarter of that time.
+    fn await_pops<'a>(
+        &'a self,
+        bucket: &'a Bytes,
+        since: Instant,
+        timeout: Duration,
+    ) -> LocalBoxFuture<'a, bool>;
     /// Sends a script request to the other live members. Returns the first script source found.
     fn broadcast_script_request(
         &self,

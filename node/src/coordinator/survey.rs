@@ -1,18 +1,20 @@
-//! Requests that go to all members at once: usage counts, confirmation of a clear, and scripts.
+//! Requests that go to all members at once: usage counts, the checks of a clear, and scripts.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kvasir_core::id::NodeId;
+use kvasir_core::ring::Mode;
 use kvasir_core::ring::document::check::MAX_BUCKETS;
 use kvasir_core::usage::{ClusterUsage, UsageQuery, UsageReport, combine};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::request::error::RequestError;
 use super::worker::{RETRY_PAUSE, Worker, serves_clients};
-use crate::peer::{Peers, Reply, Request, ScriptRequest};
+use crate::peer::{Peers, PopReport, Reply, Request, ScriptRequest};
 use crate::planted::{Bug, is_planted};
 use crate::replica::ClusterView;
 
@@ -20,6 +22,7 @@ use crate::replica::ClusterView;
 const GRACE: Duration = Duration::from_millis(200);
 /// How long to wait for peers' scripts. The client then gets `NOSCRIPT` and loads the script again.
 const SCRIPT_TIMEOUT: Duration = Duration::from_millis(500);
+const POP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Collects usage reports from the other members, each of which first adopts this node's cluster
 /// document. Once at most `max_missing` reports are outstanding, waits no longer than `GRACE`.
@@ -119,6 +122,48 @@ pub(super) async fn fence(
             .filter(|node| *node != view.me && !confirmed.contains_key(node)),
     );
     (unconfirmed.len() <= max_missing).then_some(unconfirmed)
+}
+
+/// See [`Coordinator::await_pops`](super::request::Coordinator::await_pops).
+pub(super) async fn await_pops(
+    worker: &Worker,
+    bucket: &Bytes,
+    since: Instant,
+    timeout: Duration,
+) -> bool {
+    let (view, deadline) = (&worker.views.load(), Instant::now() + timeout);
+    let Some(document) = view.formed.as_ref().map(|formed| formed.ring.document()) else {
+        return true;
+    };
+    let asks_others =
+        document.settings(bucket).mode == Mode::Redis && !document.feature_level.is_base();
+    let members = document.members.keys().filter(|node| asks_others && **node != view.me);
+    let ask = async |node| -> Option<PopReport> {
+        if node == view.me {
+            return Some(worker.pop_report(bucket));
+        }
+        let (request, deadline) =
+            (Request::PopReport { bucket: bucket.clone() }, Instant::now() + timeout / 4);
+        match worker.peers.call(node, view.reachable(node)?, None, request, deadline).await {
+            Ok(Reply::PopReport(report)) => Some(report),
+            _ => None,
+        }
+    };
+    let is_quiet = async |node: &NodeId| {
+        let Some(first) = ask(*node).await else { return true };
+        let mut report = first;
+        while report.oldest.is_some_and(|oldest| oldest <= first.tick) {
+            if Instant::now() >= deadline {
+                return false;
+            }
+            sleep(POP_POLL_INTERVAL).await;
+            let Some(next) = ask(*node).await else { return false };
+            report = next;
+        }
+        // The reply's travel time counts as elapsed, which errs on the safe side.
+        report.undo_age.is_none_or(|age| age > since.elapsed())
+    };
+    !join_all(members.chain([&view.me]).map(is_quiet)).await.contains(&false)
 }
 
 impl Worker {

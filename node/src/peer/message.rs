@@ -6,6 +6,8 @@
 //! The order of variants is the wire format. Add new ones at the end, and never remove or move one
 //! while a supported feature level has it. Send a new one only once the cluster has its level.
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
@@ -109,6 +111,21 @@ pub enum Request {
     },
     /// A step of `kvasir ring recover`, in JSON. Since level 9.
     Recover(Bytes),
+    /// Report on the blocking pops in this bucket. Since level 9.
+    PopReport {
+        bucket: Bytes,
+    },
+}
+
+/// What a clear must know about one node's blocking pops in a bucket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PopReport {
+    /// The node's event counter. Pops that begin after this report have a higher tick.
+    pub tick: u64,
+    /// The tick of the oldest pop whose items may still go back.
+    pub oldest: Option<u64>,
+    /// How long ago items last went back.
+    pub undo_age: Option<Duration>,
 }
 
 /// An operation on a node's Lua script cache.
@@ -232,6 +249,7 @@ pub enum Reply {
         /// The wall clock of the replying node.
         clock_ms: u64,
     },
+    PopReport(PopReport),
 }
 
 impl From<Result<Option<Outranked>, Refusal>> for WriteAck {
@@ -303,6 +321,7 @@ impl Request {
                 | Self::Scan(_)
                 | Self::Sum(_)
                 | Self::Usage { .. }
+                | Self::PopReport { .. }
                 | Self::CopyRange { .. }
                 | Self::CopyMissing { .. }
                 | Self::FetchDocument { .. }
@@ -333,6 +352,7 @@ impl Request {
             Self::Inspect(_) => "inspect",
             Self::FeatureLevel => "feature_level",
             Self::Recover(_) => "recover",
+            Self::PopReport { .. } => "pop_report",
             Self::Sum(_) => "sum",
             _ => "retired",
         }
@@ -358,6 +378,7 @@ impl Request {
                 check_length("bucket", bucket, BUCKET_MAX_BYTES)?;
                 check_length("key", key, KEY_MAX_BYTES)?;
             }
+            Self::PopReport { bucket } => check_length("bucket", bucket, BUCKET_MAX_BYTES)?,
             Self::Scan(scan) => scan.check()?,
             Self::Batch(items) => batch::check(items)?,
             Self::Sum(node) if !node.is_valid() => {
@@ -418,6 +439,7 @@ impl Reply {
             Self::Relayed(_) => "relayed",
             Self::Part(_) => "part",
             Self::Usage(_) => "usage",
+            Self::PopReport(_) => "pop_report",
             Self::Lease(_) => "lease",
             Self::FeatureLevel(_) => "feature_level",
             Self::Script(_) => "script",
@@ -505,6 +527,7 @@ mod tests {
             Request::Repair(Bytes::from_static(b"r")),
             Request::CopyRange { partition: Partition { k: 4, index: 3 }, since: 9, from: None },
             Request::MoveReport,
+            Request::PopReport { bucket: Bytes::from_static(b"b") },
             Request::Scan(scan(4_096, 4_097, 1)),
             relay(RELAY_MAX),
             Request::Scan(Scan { bucket: Bytes::new(), ..scan(0, NAME_MAX_BYTES + 1, 1) }),
@@ -536,6 +559,11 @@ mod tests {
                 (NodeId::from_bytes([2; 16]), WriteAck::Refused(Refusal::DiskFull)),
             ]),
             Reply::Sum(Some(7)),
+            Reply::PopReport(PopReport {
+                tick: 9,
+                oldest: Some(8),
+                undo_age: Some(Duration::from_micros(7)),
+            }),
             Reply::Refused(Refusal::HintStoreFull),
             Reply::Digest(Some([7; 16])),
             Reply::Refused(Refusal::StaleEntry { epoch: 3, document: None }),

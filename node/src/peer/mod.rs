@@ -46,7 +46,9 @@ pub use handshake::{CloseReason, Hello, LocalHello};
 pub use inspection::Inspection;
 pub use link::PeerReply;
 pub use listener::{ListenerLimits, PeerListener};
-pub use message::{Refusal, Reply, Request, Retired, Scan, ScanPage, ScriptRequest, WriteAck};
+pub use message::{
+    PopReport, Refusal, Reply, Request, Retired, Scan, ScanPage, ScriptRequest, WriteAck,
+};
 pub use parts::Replies;
 pub use pool::Peers;
 pub use shared::{CallError, PoolLimits};

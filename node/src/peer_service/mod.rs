@@ -129,6 +129,7 @@ impl PeerService {
             }
             Request::MoveReport => self.report_moves(),
             Request::Usage { epoch, selection } => self.usage(from, epoch, &selection).await,
+            Request::PopReport { bucket } => Ok(Reply::PopReport(self.worker.pop_report(&bucket))),
             Request::Script(request) => self.script(from, request),
             Request::PubSub(request) => Ok(Reply::PubSub(self.pubsub.serve(from, request).await)),
             Request::Changed(keys) => {

@@ -152,6 +152,70 @@ fn items_of_a_client_that_leaves_go_back_with_their_ttl() {
 }
 
 #[test]
+fn items_of_a_client_that_leaves_do_not_outlive_a_flush() {
+    run(async {
+        let (db, owners, host) = &slow_cluster().await;
+        // Only the waiter's node is slow, so that a flush can overtake its pops.
+        delay_all_links(db, 5, Duration::ZERO);
+        (0..5).for_each(|to| db.network_faults.set_lag(*host, to, ROUND_TRIP));
+        let many_keys = (0..1_001).fold("MSET".to_owned(), |line, key| format!("{line} {key} v"));
+        // A small database is emptied key by key, and a large one through the cluster document.
+        for (size, fill) in [("small", "PING"), ("large", &many_keys)] {
+            for (flusher, expiry) in
+                [(owners[0], "PERSIST k"), (owners[0], "EXPIRE k 9000"), (*host, "EXPIRE k 9000")]
+            {
+                for moment in moments() {
+                    db.pipeline(owners[0], &[fill, "RPUSH k a", expiry].map(String::from)).await;
+                    let waiter = start(db, *host, "BLPOP k 0").await;
+                    sleep(moment).await;
+                    waiter.abort();
+                    assert_replies(db, &[flusher], &[("FLUSHDB", "OK")]).await;
+                    sleep_secs(3).await;
+                    let left = db.command(0, "LRANGE k 0 -1").await;
+                    assert_eq!(left, "", "{size}, {expiry}, on host {flusher} after {moment:?}");
+                }
+            }
+        }
+    });
+}
+
+#[test]
+fn flush_waits_for_the_pops_of_a_slow_node() {
+    run(async {
+        let (db, owners, host) = &slow_cluster().await;
+        let lag = 15 * ROUND_TRIP;
+        (0..5).for_each(|to| db.network_faults.set_lag(*host, to, lag));
+        for trips in 1..6 {
+            db.command(owners[0], "RPUSH k a").await;
+            let waiter = start(db, *host, "BLPOP k 0").await;
+            sleep(trips * lag).await;
+            waiter.abort();
+            assert_replies(db, &[owners[0]], &[("FLUSHDB", "OK")]).await;
+            sleep_secs(10).await;
+            assert_eq!(db.command(owners[0], "LRANGE k 0 -1").await, "", "after {trips} trips");
+        }
+        assert!(db.metric(*host, UNDONE).await > 0.0);
+    });
+}
+
+#[test]
+fn flush_of_a_small_database_fails_no_pop() {
+    run(async {
+        let (db, owners, host) = &slow_cluster().await;
+        for moment in moments() {
+            db.command(owners[0], "RPUSH k a").await;
+            let waiter = start(db, *host, "BLPOP k 0").await;
+            sleep(moment).await;
+            assert_replies(db, &[owners[0]], &[("FLUSHDB", "OK"), ("RPUSH k a", "1")]).await;
+            assert_eq!(waiter.await.unwrap(), "k a");
+            db.command(owners[0], "DEL k").await;
+        }
+        // A clear through the cluster document would fail the writes under way.
+        assert_eq!(db.incarnation(0), 0);
+    });
+}
+
+#[test]
 fn draining_node_finishes_its_pops_and_disconnects_the_rest() {
     run(async {
         let ((mut db, owners, host), mut outcomes) = (slow_cluster().await, BTreeSet::new());

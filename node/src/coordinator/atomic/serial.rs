@@ -70,7 +70,8 @@ pub(crate) async fn run(
 }
 
 /// Runs an atomic request whose result must not be lost. This node proposes it even if it is no
-/// owner, and needs only a majority, since a failure at a stronger level would not undo it.
+/// owner, and needs only a majority, since a failure at a stronger level would not undo it. Fails
+/// if the bucket is cleared before it runs.
 pub(crate) async fn run_persistently(
     worker: &Worker,
     plan: &Rc<Plan>,
@@ -79,7 +80,8 @@ pub(crate) async fn run_persistently(
     use ConsistencyLevel::{All, EachQuorum, Exactly, Quorum};
     let level = matches!(plan.settings.w, All | EachQuorum | Exactly(_)).then_some(Quorum);
     let (job, outcome) = Job::new(request);
-    submit(worker, plan, BatchKind::Atomic, (Job { persists: true, level, ..job }, outcome)).await
+    let job = Job { persists: true, level, incarnation: Some(plan.incarnation()), ..job };
+    submit(worker, plan, BatchKind::Atomic, (job, outcome)).await
 }
 
 /// Not `async`, so that the future does not carry the job.
@@ -215,6 +217,11 @@ impl QueueDrainer {
             let mut jobs = queues.take(id);
             if jobs.len() > queued && !is_planted(Bug::KeepEarlyRead) {
                 early = EarlyRead::default();
+            }
+            let is_stale =
+                |job: &mut Job| job.incarnation.is_some_and(|own| own != plan.incarnation());
+            for job in jobs.extract_if(.., is_stale) {
+                job.finish(Err(RequestError::Moved { epoch: plan.view.epoch() }), began);
             }
             let kind = lease.as_ref().map(|lease| (id.1, lease));
             let outcomes = match (kind, jobs.iter().map(|job| job.request.deadline()).max()) {

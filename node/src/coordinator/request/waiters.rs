@@ -15,12 +15,15 @@ use std::mem::take;
 use std::sync::Arc;
 use std::task::Waker;
 
+use bytes::Bytes;
 use kvasir_core::redis::pop::Pop;
 use kvasir_core::redis::{OpResult, RedisType};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use super::error::RequestError;
 use super::transfer::KeyName;
+use crate::peer::PopReport;
 
 const WAITERS_PER_KEY_MAX: usize = 16_384;
 const KEYS_MAX: usize = 16_384;
@@ -87,8 +90,8 @@ struct BlockedClient {
 struct KeyQueue {
     /// With the position of this key among each waiter's keys.
     waiters: BTreeMap<Tick, usize>,
-    /// The number of waiters whose popped items are neither delivered nor back.
-    undelivered: usize,
+    /// The waiters whose popped items are neither delivered nor back, with the ticks of their pops.
+    undelivered: BTreeMap<Tick, Tick>,
     abandoned: BTreeMap<Tick, Popped>,
     /// The key's type and length when it was last seen, unless it was empty.
     content: Option<(RedisType, u64)>,
@@ -118,7 +121,7 @@ impl KeyQueue {
     }
 
     fn is_idle(&self) -> bool {
-        self.waiters.is_empty() && self.undelivered == 0
+        self.waiters.is_empty() && self.undelivered.is_empty()
     }
 }
 
@@ -130,6 +133,8 @@ pub(crate) struct WaiterTable {
     outcomes: BTreeMap<Tick, PopOutcome>,
     queues: BTreeMap<KeyName, KeyQueue>,
     entries: usize,
+    /// When items last went back to each bucket. Only the few Redis databases have blocking pops.
+    undone_at: BTreeMap<Bytes, Instant>,
 }
 
 /// What connections call.
@@ -182,7 +187,7 @@ impl WaiterTable {
         let outcome = self.outcomes.remove(&id)?;
         if let PopOutcome::Items(popped) = &outcome {
             let queue = self.queue(&popped.key);
-            queue.undelivered -= 1;
+            queue.undelivered.remove(&id);
             queue.wake.notify_one();
         }
         Some(outcome)
@@ -221,7 +226,7 @@ impl WaiterTable {
         }
         // A pop does not register, so only a read may be followed by sleep.
         (queue.began, queue.is_due) = (tick, !batch.is_empty());
-        queue.undelivered += batch.len();
+        queue.undelivered.extend(batch.iter().map(|(id, _)| (*id, tick)));
         if batch.is_empty() { DispatchStep::Read } else { DispatchStep::Pop(batch) }
     }
 
@@ -255,7 +260,9 @@ impl WaiterTable {
         id: Tick,
         popped: Result<Option<Popped>, RequestError>,
     ) {
-        self.queue(key).undelivered -= usize::from(!matches!(popped, Ok(Some(_))));
+        if !matches!(popped, Ok(Some(_))) {
+            self.queue(key).undelivered.remove(&id);
+        }
         match (self.waiters.get_mut(&id), popped) {
             (None, Ok(Some(popped))) => self.abandon(id, popped),
             (None, _) => {}
@@ -276,10 +283,12 @@ impl WaiterTable {
         queue.wake.notify_one();
     }
 
-    /// Records that the items of `count` waiters are back, or lost.
-    pub fn finish_undo(&mut self, key: &KeyName, count: usize) {
+    /// Records that the items of these waiters are back, or lost.
+    pub fn finish_undo(&mut self, key: &KeyName, all: &[(Tick, Popped)], now: Instant) {
+        self.undone_at.insert(key.0.clone(), now);
         let queue = self.queue(key);
-        (queue.undelivered, queue.is_due) = (queue.undelivered - count, true);
+        all.iter().for_each(|(id, _)| _ = queue.undelivered.remove(id));
+        queue.is_due = true;
     }
 
     /// Records that a step failed without effect. Of the waiters who depend on the key, that ends
@@ -302,8 +311,18 @@ impl WaiterTable {
         self.queue(key).is_idle() && self.queues.remove(key).is_some()
     }
 
+    pub fn report(&self, bucket: &Bytes, now: Instant) -> PopReport {
+        let queues = self.queues.range((bucket.clone(), Bytes::new())..);
+        let queues = queues.take_while(|(key, _)| key.0 == bucket);
+        PopReport {
+            tick: self.tick,
+            oldest: queues.flat_map(|(_, queue)| queue.undelivered.values().copied()).min(),
+            undo_age: self.undone_at.get(bucket).map(|at| now.saturating_duration_since(*at)),
+        }
+    }
+
     pub fn undelivered(&self) -> usize {
-        self.queues.values().map(|queue| queue.undelivered).sum()
+        self.queues.values().map(|queue| queue.undelivered.len()).sum()
     }
 
     pub fn is_idle(&self) -> bool {

@@ -56,6 +56,8 @@ pub(crate) struct Job {
     pub yields: bool,
     /// Whether a failed proposal is retried, even past the deadline, to learn its outcome.
     pub persists: bool,
+    /// The only incarnation of the bucket in which the job may run.
+    pub incarnation: Option<u64>,
     /// The consistency level, unless it is the bucket's.
     pub level: Option<ConsistencyLevel>,
     pub reply: oneshot::Sender<Finished>,
@@ -65,7 +67,18 @@ impl Job {
     pub fn new(request: KeyRequest) -> (Self, oneshot::Receiver<Finished>) {
         let (reply, outcome) = oneshot::channel();
         let (level, started) = (request.level(), Arc::default());
-        (Self { request, started, yields: false, persists: false, level, reply }, outcome)
+        (
+            Self {
+                request,
+                started,
+                yields: false,
+                persists: false,
+                incarnation: None,
+                level,
+                reply,
+            },
+            outcome,
+        )
     }
 
     /// Marks the job as started, and returns whether its deadline still allows it to run. The

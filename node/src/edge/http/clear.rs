@@ -50,7 +50,7 @@ pub(super) async fn post(
             Err(if error.is_quorum_failure() { problem.hint(next) } else { problem })
         }
         Err(ClearError::Document(error)) => Err(buckets::problem(&error)),
-        Err(error @ ClearError::Unconfirmed) => {
+        Err(error @ (ClearError::Unconfirmed | ClearError::PopsMayReturn)) => {
             Err(Problem::new(Code::NoMajority, error.to_string())
                 .with("may_be_chosen", true)
                 .retry_after_ms(1_000))

@@ -49,6 +49,7 @@ fn flush_failure(error: ClearError<SettingsError>, has_deleted: bool) -> RedisRe
             CommandFailure::Request(error).after_partial_write(PARTLY_FLUSHED)
         }
         ClearError::Unconfirmed
+        | ClearError::PopsMayReturn
         | ClearError::Document(SettingsError::NoMajority { may_be_chosen: true }) => {
             RedisReply::Error(format!("UNKNOWN the database may have been flushed: {error}"))
         }

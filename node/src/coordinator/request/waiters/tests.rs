@@ -81,7 +81,7 @@ impl World {
                 Phase::Ran(step, before)
             }
             Phase::Ran(DispatchStep::Undo(all), _) => {
-                table.finish_undo(name, all.len());
+                table.finish_undo(name, &all, Instant::now());
                 Phase::Awake
             }
             Phase::Ran(step, before) => {

@@ -279,6 +279,15 @@ impl Coordinator for MemoryCoordinator {
         Box::pin(async { None })
     }
 
+    fn await_pops<'a>(
+        &'a self,
+        _bucket: &'a Bytes,
+        _since: Instant,
+        _timeout: Duration,
+    ) -> LocalBoxFuture<'a, bool> {
+        Box::pin(async { true })
+    }
+
     fn broadcast_script_request(
         &self,
         _request: ScriptRequest,
