@@ -85,13 +85,15 @@ fn retired_racks(snapshot: &Snapshot, view: &ClusterView, spec_racks: &[Rack]) -
         snapshot.stateful_sets.iter().filter(|(_, set)| set.owned).map(|(name, _)| name.as_str());
     let members = view.members().map(|row| row.rack.as_str());
     let pods = snapshot.pods.values().map(|pod| pod.rack.as_str());
-    let names: BTreeSet<&str> = sets.chain(members).chain(pods).collect();
+    let recorded = snapshot.member_rows().map(|row| row.rack.as_str());
+    let names: BTreeSet<&str> = sets.chain(members).chain(recorded).chain(pods).collect();
     let is_removed =
         |name: &&str| !name.is_empty() && spec_racks.iter().all(|rack| rack.name != **name);
     let names = names.into_iter().filter(is_removed);
     let racks = names.filter_map(|name| {
         rack_from_stateful_set(snapshot, name)
             .or_else(|| rack_from_members(view, name))
+            .or_else(|| rack_from_status(snapshot, view, name))
             .or_else(|| rack_from_pods(snapshot, view, name))
     });
     let factors = recorded_factors(&snapshot.cluster);
@@ -117,6 +119,16 @@ fn rack_from_members(view: &ClusterView, name: &str) -> Option<Rack> {
         weight: i32::try_from(row.weight).unwrap_or(USUAL_WEIGHT),
         ..Rack::default()
     })
+}
+
+/// Reconstructs a rack from its saved pod template while no node reports the members, as when its
+/// StatefulSet is being recreated at the end of a hibernation.
+fn rack_from_status(snapshot: &Snapshot, view: &ClusterView, name: &str) -> Option<Rack> {
+    snapshot.member_rows().find(|row| row.rack == name && view.cluster().is_none())?;
+    let rollout = snapshot.cluster.status.as_ref()?.rollout.as_ref()?;
+    let saved = rollout.working.iter().find(|saved| saved.rack == name)?;
+    let template = serde_json::from_str(&saved.template).ok()?;
+    render::racks::from_template(name, &template, &snapshot.cluster.spec.resources)
 }
 
 /// Reconstructs a rack that has neither a StatefulSet nor members, so that its last pods are

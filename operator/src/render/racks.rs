@@ -99,8 +99,13 @@ pub fn spread(spec: &KVClusterSpec, current: &BTreeMap<String, i32>) -> BTreeMap
 /// Reconstructs a removed rack from its StatefulSet. Resources that equal `default_resources` are
 /// not treated as an override.
 pub fn from_stateful_set(set: &Value, default_resources: &Resources) -> Option<Rack> {
-    let name = set["metadata"]["labels"][names::RACK].as_str()?.to_owned();
-    let pod = &set["spec"]["template"]["spec"];
+    let name = set["metadata"]["labels"][names::RACK].as_str()?;
+    from_template(name, &set["spec"]["template"], default_resources)
+}
+
+/// Like [`from_stateful_set`], from its pod template alone.
+pub fn from_template(name: &str, template: &Value, default_resources: &Resources) -> Option<Rack> {
+    let (name, pod) = (name.to_owned(), &template["spec"]);
     let containers = pod["containers"].as_array()?;
     let node = containers.iter().find(|container| container["name"] == names::CONTAINER)?;
     let setting = |name: &str| {

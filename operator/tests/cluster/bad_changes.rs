@@ -124,6 +124,22 @@ async fn cluster_wakes_without_an_image_that_has_failed() {
 }
 
 #[tokio::test]
+async fn rack_that_is_removed_while_it_wakes_keeps_its_members() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.edit(|spec| spec["hibernated"] = json!(true));
+    converge(&bench).await;
+    // The new size has the StatefulSet recreated, so only the status still knows the rack.
+    bench.edit(|spec| (spec["hibernated"], spec["storage"]["size"]) = (json!(false), json!("8Gi")));
+    bench.pass(&mut bench.new_run(None)).await;
+    bench.world.settle();
+    assert_eq!(bench.names("statefulsets"), [""; 0]);
+    bench.edit(|spec| spec["topology"] = json!({"racks": [{"name": "new"}]}));
+    converge(&bench).await;
+    assert_eq!(bench.condition("Ready").0, "True", "{}", bench.message("Degraded"));
+    assert_eq!(bench.world.ready_pods("default"), ["demo-new-0", "demo-new-1", "demo-new-2"]);
+}
+
+#[tokio::test]
 async fn template_that_a_quota_refuses_is_withdrawn_and_retried_later() {
     let bench = TestBench::formed(|_| {}).await;
     let mut run = bench.new_run(None);
