@@ -7,7 +7,7 @@ use hyper::Method;
 use super::super::cluster::DevCluster;
 use super::super::{heal, partition, print_line};
 use super::redis::{DATABASE, run_and_print};
-use super::{expect_status, first_node, http_request, two_owners};
+use super::{expect_status, first_node, http_request, two_owners, wait_for_nodes_up};
 use crate::failure::Failure;
 
 const KEY: &str = "lesson:visits";
@@ -31,8 +31,15 @@ pub(super) async fn run(cluster: &mut DevCluster) -> Result<(), Failure> {
     let reply =
         expect_status(http_request(cluster, first, Method::PUT, target, None, "10").await?, 204)?;
     let (left, right) = two_owners(cluster, &reply)?;
-    print_line("\n2. Partition the network. Redis clients increment the counter on both sides.\n");
-    partition(cluster, &halves(&cluster.numbers(), left, right)).await;
+    print_line(
+        "\n2. Partition the network. Once both sides have noticed, each increments the counter.\n",
+    );
+    let sides = halves(&cluster.numbers(), left, right);
+    partition(cluster, &sides).await;
+    // An increment that races failure detection can end as UNKNOWN, and must not be repeated.
+    for (number, side) in [left, right].into_iter().zip(&sides) {
+        wait_for_nodes_up(cluster, number, side.len()).await?;
+    }
     print_line("");
     let is_number = |response: &str| response.parse::<i64>().is_ok();
     run_and_print(cluster, left, &format!("INCRBY {KEY} 3"), is_number).await?;

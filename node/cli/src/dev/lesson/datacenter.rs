@@ -2,18 +2,15 @@
 //! a majority of all replicas is left.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use hyper::Method;
-use tokio::time::{Instant, sleep};
 
 use super::super::cluster::DevCluster;
-use super::super::{RESTART_TIMEOUT, heal, partition, print_line};
+use super::super::{heal, partition, print_line};
 use super::redis::{DATABASE, NIL, run_and_print};
-use super::{expect_status, first_node, http_request, unexpected_result};
+use super::{expect_status, first_node, http_request, wait_for_nodes_up};
 use crate::failure::Failure;
 
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const KEY: &str = "lesson:order";
 const LOCK_COMMAND: &str = "SET lesson:leader alice NX EX 5";
 
@@ -58,21 +55,6 @@ pub(super) async fn run(cluster: &mut DevCluster) -> Result<(), Failure> {
         "\nOf two data centers, either one goes on alone at local levels. Quorums and locks need a \
          third.",
     );
-    Ok(())
-}
-
-async fn wait_for_nodes_up(
-    cluster: &DevCluster,
-    number: usize,
-    count: usize,
-) -> Result<(), Failure> {
-    let deadline = Instant::now() + RESTART_TIMEOUT;
-    while cluster.nodes_up(&cluster.nodes[number].plan).await? != Some(count) {
-        if Instant::now() >= deadline {
-            return Err(unexpected_result(&format!("node {number} has not noticed the loss")));
-        }
-        sleep(POLL_INTERVAL).await;
-    }
     Ok(())
 }
 

@@ -13,16 +13,18 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use hyper::Method;
+use tokio::time::{Instant, sleep};
 
 use super::child::ProcessState;
 use super::cluster::DevCluster;
 use super::console::Lesson;
-use super::{heal, print_line};
+use super::{RESTART_TIMEOUT, heal, print_line};
 use crate::client::{ApiRequest, Client, Reply, RequestLimits, RetryPolicy};
 use crate::failure::{Exit, Failure};
 use crate::{servers, siblings as listed};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const CONTEXT_HEADER: &str = "x-kvasir-context";
 
 /// Runs a lesson. The network must be fault-free at the start, and is healed at the end.
@@ -61,6 +63,22 @@ pub(super) fn require_all_running(
 /// Returns the lowest node number. Node 0 may have been removed.
 fn first_node(cluster: &DevCluster) -> usize {
     cluster.numbers().into_iter().next().expect("a cluster has a node")
+}
+
+/// Waits until the node considers exactly `count` nodes up.
+async fn wait_for_nodes_up(
+    cluster: &DevCluster,
+    number: usize,
+    count: usize,
+) -> Result<(), Failure> {
+    let deadline = Instant::now() + RESTART_TIMEOUT;
+    while cluster.nodes_up(&cluster.nodes[number].plan).await? != Some(count) {
+        if Instant::now() >= deadline {
+            return Err(unexpected_result(&format!("node {number} has not noticed the loss")));
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Ok(())
 }
 
 /// Returns two owners that acknowledged the write.
