@@ -306,6 +306,8 @@ impl Request {
             | Self::FetchDocument { .. }
             | Self::FeatureLevel
             | Self::MoveReport => None,
+            // It is cheap, and a clear would take a refusal for silence and not wait for the pops.
+            Self::PopReport { .. } => None,
             _ => Some(WorkKind::Replica),
         }
     }
@@ -516,6 +518,11 @@ mod tests {
         let delta = Delta { set: Bytes::from_static(b"delta"), durability: Durability::Each };
         let others = vec![NodeId::from_bytes([9; 16]); others];
         batch(1, 1, Operation::Relay { delta, others, ack_at_majority: true })
+    }
+
+    #[test]
+    fn pop_report_is_never_shed() {
+        assert!(Request::PopReport { bucket: Bytes::from_static(b"b") }.work_kind().is_none());
     }
 
     #[test]

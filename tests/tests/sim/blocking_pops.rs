@@ -199,6 +199,36 @@ fn flush_waits_for_the_pops_of_a_slow_node() {
 }
 
 #[test]
+fn flush_fails_while_a_stuck_pop_may_put_its_item_back() {
+    run(async {
+        let mut failures = 0;
+        for moment in moments().take(6) {
+            let (db, owners, host) = &slow_cluster().await;
+            let flusher = (0..5).find(|other| other != host && !owners.contains(other)).unwrap();
+            db.command(flusher, "RPUSH k a").await;
+            let waiter = start(db, *host, "BLPOP k 0").await;
+            sleep(moment).await;
+            waiter.abort();
+            // The flusher still hears the waiter's node, but the owners do not.
+            owners.iter().for_each(|to| db.network_faults.set_lag(*host, *to, 500 * ROUND_TRIP));
+            let reply = db.command(flusher, "FLUSHDB").await;
+            delay_all_links(db, 5, ROUND_TRIP);
+            sleep_secs(40).await;
+            if reply != "OK" {
+                assert!(
+                    reply.starts_with("-UNKNOWN") && reply.contains("blocking pops"),
+                    "{reply}"
+                );
+                assert_replies(db, &[flusher], &[("FLUSHDB", "OK")]).await;
+                failures += 1;
+            }
+            assert_eq!(db.command(flusher, "LRANGE k 0 -1").await, "", "after {moment:?}: {reply}");
+        }
+        assert!(failures > 0);
+    });
+}
+
+#[test]
 fn flush_of_a_small_database_fails_no_pop() {
     run(async {
         let (db, owners, host) = &slow_cluster().await;
