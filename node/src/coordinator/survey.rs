@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::request::error::RequestError;
 use super::worker::{RETRY_PAUSE, Worker, serves_clients};
+use crate::diagnosis::waits::{self, Cause};
 use crate::peer::{Peers, PopReport, Reply, Request, ScriptRequest};
 use crate::planted::{Bug, is_planted};
 use crate::replica::ClusterView;
@@ -45,14 +46,22 @@ pub async fn survey(
                 })
             }),
         );
-    let (mut reports, grace_deadline) = (BTreeMap::new(), deadline.min(Instant::now() + GRACE));
+    let (mut reports, mut failed, sent) = (BTreeMap::new(), Vec::new(), Instant::now());
+    let grace_deadline = deadline.min(sent + GRACE);
     loop {
         let until =
             if others.len() - reports.len() <= max_missing { grace_deadline } else { deadline };
         match timeout_at(until, calls.next()).await {
             Ok(Some((node, Ok(Reply::Usage(report))))) => _ = reports.insert(node, *report),
-            Ok(Some(_)) => {}
-            Ok(None) | Err(_) => return reports,
+            Ok(Some((node, _))) => failed.push(node),
+            Ok(None) => return reports,
+            Err(_) => {
+                // Only a call that ends records its own wait.
+                let mut asked = others.iter().filter(|node| view.reachable(**node).is_some());
+                let late = asked.find(|node| !reports.contains_key(node) && !failed.contains(node));
+                waits::record(late.map_or(Cause::Peers, |node| Cause::Peer(*node)), sent);
+                return reports;
+            }
         }
     }
 }

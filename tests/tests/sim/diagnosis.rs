@@ -123,6 +123,66 @@ fn time_is_charged_to_the_disk_the_peer_the_lease_or_the_queue() {
     });
 }
 
+/// Computing takes no simulated time, so any other time is a wait that was not recorded.
+#[test]
+fn no_wait_of_an_ordinary_request_is_unexplained() {
+    run(async {
+        let db = &cluster(5, &["slow_log.threshold=1ms"]).await;
+        let large = "x".repeat(900_000);
+        let commands = "SET a# LARGE, GET a#, SET a# 1, INCR a#, SET a# 2, SET a# 3 XX, DEL a#, \
+            MSET a# 1 b# 2, MGET a# b#, RENAME a# b#, COPY b# a#, EXPIRE a# 900, HSET h# f LARGE, \
+            HSET h# g 1, HGET h# g, SET h# 1, RPUSH l# LARGE a b, LMOVE l# l# RIGHT LEFT, LLEN l#, \
+            ZADD z# 1 a, ZPOPMIN z#, WATCH z#, SCAN 0, KEYS *, DBSIZE, PUBLISH c m";
+        let mut unexplained = Vec::new();
+        for is_one_slow in [false, true] {
+            delay_all_links(db, 5, Duration::from_millis(if is_one_slow { 0 } else { 20 }));
+            for other in (0..5).filter(|_| is_one_slow) {
+                db.network_faults.set_lag(2, other, Duration::from_millis(200));
+            }
+            for host in 0..5 {
+                for command in commands.split(", ") {
+                    let command = command.replace('#', &format!("{is_one_slow}{host}"));
+                    let reply = db.command(host, &command.replace("LARGE", &large)).await;
+                    assert!(!reply.starts_with('-'), "{command}: {reply}");
+                }
+                for method in [Method::PUT, Method::GET, Method::DELETE] {
+                    assert!(db.http(host, method, "/v1/kv/b/k", "").await.status < 300);
+                }
+                db.http(host, Method::GET, "/v1/kv/b", "").await;
+                db.command(host, "FLUSHDB").await;
+                let slow = top(db, host).await.slow_requests;
+                assert!(is_one_slow || slow.len() > 20, "{slow:?}");
+                unexplained.extend(slow.into_iter().filter(|one| one.spent.other_ms > 3.0).map(
+                    |one| format!("{host}: {} {} ({})", one.command, one.name.key, one.spent),
+                ));
+                db.command(host, "SLOWLOG RESET").await;
+            }
+        }
+        assert!(unexplained.is_empty(), "{unexplained:#?}");
+    });
+}
+
+#[test]
+fn request_that_gives_up_on_a_slow_member_names_it() {
+    run(async {
+        let db = &cluster(5, &[]).await;
+        (0..5).for_each(|to| db.network_faults.set_lag(2, to, Duration::from_millis(300)));
+        // The first write declares its database, which asks all members for its keys.
+        let write = async |(key, after_ms)| {
+            tokio::time::sleep(Duration::from_millis(after_ms)).await;
+            db.pipeline(0, &["SELECT 1".to_owned(), format!("SET {key} 1")]).await
+        };
+        join_all([("first", 0), ("second", 50)].map(write)).await;
+        assert!(spent_on(db, "second").await[0].queue_ms > 100.0);
+        db.command(0, "DBSIZE").await;
+        let (slow, delayed) = (top(db, 0).await.slow_requests, Some(db.node_id(2).await));
+        for command in ["SET", "DBSIZE"] {
+            let spent = &slow.iter().find(|one| one.command == command).expect(command).spent;
+            assert_eq!((spent.peer, spent.other_ms < 3.0), (delayed, true), "{command}: {spent}");
+        }
+    });
+}
+
 #[test]
 fn waiting_on_purpose_is_not_slow_and_the_log_is_bounded() {
     run(async {

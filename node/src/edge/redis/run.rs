@@ -23,6 +23,7 @@ use super::reply_limits::{CostlyReplies, is_costly};
 use super::stats::{Lookups, RedisStats};
 use crate::backpressure::{Permit, UnreadBytes};
 use crate::coordinator::{Coordinator, RequestError, ScriptCache};
+use crate::diagnosis::waits::{self, Cause};
 use crate::edge::access::Access;
 use crate::edge::admission::{AdmissionGate, weight_of_keys};
 use crate::edge::buckets::{Buckets, SettingsError};
@@ -132,7 +133,8 @@ impl RedisPort {
         let bucket = bucket_name(database);
         let deadline = self.deadline();
         // The first client creates the bucket; the others then find it.
-        let _guard = timeout_at(deadline, self.create_lock.lock()).await;
+        let lock = timeout_at(deadline, self.create_lock.lock());
+        let _guard = Box::pin(waits::on(Cause::Queue, lock)).await;
         while self.created_databases.get() >> database & 1 == 0 && !self.is_created(database) {
             let change = SettingsChange { mode: Some(Mode::Redis), ..SettingsChange::default() };
             match self.buckets.change(bucket.clone(), change).await {
