@@ -21,7 +21,7 @@ pub(super) async fn run(cluster: &mut DevCluster) -> Result<(), Failure> {
                 "this lesson needs {required} nodes so that both sides of the partition accept \
                  writes"
             ),
-            format!("type `add` {} times, then `lesson counters`", required - nodes),
+            format!("type `add` until there are {required}, then `lesson counters`"),
         ));
     }
     let first = first_node(cluster);
