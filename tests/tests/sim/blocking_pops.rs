@@ -246,6 +246,29 @@ fn flush_of_a_small_database_fails_no_pop() {
 }
 
 #[test]
+fn write_that_a_flush_interrupts_says_so() {
+    run(async {
+        let (db, owners, host) = &slow_cluster().await;
+        let many_keys = (0..1_001).fold("MSET".to_owned(), |line, key| format!("{line} {key} v"));
+        // The second node is no owner, so its error comes from a peer.
+        for pusher in [owners[0], *host] {
+            let mut errors = Vec::new();
+            for moment in moments() {
+                db.command(owners[0], &many_keys).await;
+                let flush = start(db, owners[1], "FLUSHDB").await;
+                sleep(moment).await;
+                errors.push(db.command(pusher, "RPUSH k a").await);
+                assert_eq!(flush.await.unwrap(), "OK");
+            }
+            errors.retain(|reply| reply.starts_with('-'));
+            let is_right =
+                |error: &String| error.starts_with("-UNKNOWN") && error.contains("was cleared");
+            assert!(!errors.is_empty() && errors.iter().all(is_right), "{errors:?}");
+        }
+    });
+}
+
+#[test]
 fn draining_node_finishes_its_pops_and_disconnects_the_rest() {
     run(async {
         let ((mut db, owners, host), mut outcomes) = (slow_cluster().await, BTreeSet::new());

@@ -32,6 +32,13 @@ pub enum RequestError {
     /// The deadline passed first; fields as in [`Self::QuorumNotReached`]. More time may help.
     #[error("the deadline passed with {acks} of {required} required replicas{}", format_shortages(.shortages))]
     Deadline { acks: u32, required: u32, shortages: Vec<DatacenterShortfall>, may_be_stored: bool },
+    /// A write may be stored, and was then stopped by an error that otherwise means it is not.
+    #[error("the write was interrupted: {reason}")]
+    Interrupted {
+        /// Reported to HTTP clients and older nodes, for which this is [`Self::QuorumNotReached`].
+        required: u32,
+        reason: String,
+    },
     /// An atomic operation got no majority. A retry helps once nodes are back.
     #[error(
         "an atomic operation needs {required} of the key's owners, but fewer are available. try: kvasir status"
@@ -95,8 +102,8 @@ pub enum RequestError {
     /// The cluster was not formed yet. A retry helps afterwards.
     #[error("the cluster is not formed yet")]
     NotFormed,
-    /// The key's owners changed before the request ran. Nothing was applied.
-    #[error("the key's owners changed in epoch {epoch}")]
+    /// The request's plan was outdated before it ran. Nothing was applied.
+    #[error("the bucket was cleared or the key's owners changed in epoch {epoch}")]
     Moved { epoch: u64 },
     /// This node cannot serve: draining, retired, or behind the newest document. Another can.
     #[error("this node is not serving data: {reason}")]
@@ -159,6 +166,7 @@ impl RequestError {
             | Self::DiskFull { may_be_stored }
             | Self::HoldsElements { may_be_stored }
             | Self::DiskFailed { may_be_stored, .. } => *may_be_stored,
+            Self::Interrupted { .. } => true,
             _ => false,
         }
     }
@@ -202,13 +210,8 @@ impl RequestError {
                     may_be_stored: true,
                 }
             }
-            _ => Self::QuorumNotReached {
-                acks: 0,
-                required: stored,
-                unreachable: Vec::new(),
-                shortages: Vec::new(),
-                may_be_stored: true,
-            },
+            Self::Interrupted { .. } => self,
+            other => Self::Interrupted { required: stored, reason: other.to_string() },
         }
     }
 
@@ -224,6 +227,9 @@ impl RequestError {
                 Self::Deadline { acks, required, shortages, may_be_stored }
             }
             Self::DiskFull { .. } => Self::DiskFull { may_be_stored },
+            Self::Interrupted { required, .. } if !proposed => {
+                Self::NoMajority { acks: 0, required, may_be_stored }
+            }
             other if proposed => other.after_stored_round(1),
             other => other,
         }
@@ -350,7 +356,10 @@ mod tests {
                 may_be_stored: false,
             },
         ] {
-            assert!(error.clone().after_stored_round(2).may_be_stored(), "{error}");
+            let after = error.clone().after_stored_round(2);
+            assert!(after.may_be_stored(), "{error}");
+            assert!(after.to_string().ends_with(&error.to_string()), "{after}");
+            assert!(!after.into_atomic_read_error().may_be_stored(), "{error}");
         }
     }
 }

@@ -182,8 +182,15 @@ pub struct WireWrite {
 /// The wire form of [`RequestError`]. The order of variants is part of the format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum WireError {
-    /// [`RequestError::QuorumNotReached`]: acks, required, may be stored.
-    Quorum(u32, u32, bool),
+    /// [`RequestError::QuorumNotReached`]: acks, required, may be stored. A reason after them makes
+    /// it [`RequestError::Interrupted`]. Versions before 0.9 ignore that.
+    Quorum(
+        u32,
+        u32,
+        bool,
+        #[serde(deserialize_with = "trailing", skip_serializing_if = "Option::is_none")]
+        Option<String>,
+    ),
     /// Acks, required, may be stored.
     Deadline(u32, u32, bool),
     Overloaded(u64),
@@ -239,10 +246,11 @@ impl From<RequestError> for WireError {
         match error {
             E::QuorumNotReached { acks, required, shortages, may_be_stored, .. } => {
                 match shortages.is_empty() {
-                    true => Self::Quorum(acks, required, may_be_stored),
+                    true => Self::Quorum(acks, required, may_be_stored, None),
                     false => Self::QuorumIn(acks, required, may_be_stored, shortages),
                 }
             }
+            E::Interrupted { required, reason } => Self::Quorum(0, required, true, Some(reason)),
             E::Deadline { acks, required, shortages, may_be_stored } => {
                 match shortages.is_empty() {
                     true => Self::Deadline(acks, required, may_be_stored),
@@ -286,7 +294,10 @@ impl From<WireError> for RequestError {
     fn from(error: WireError) -> Self {
         use LevelError as L;
         match error {
-            WireError::Quorum(acks, required, may_be_stored) => Self::QuorumNotReached {
+            WireError::Quorum(_, required, _, Some(reason)) => {
+                Self::Interrupted { required, reason }
+            }
+            WireError::Quorum(acks, required, may_be_stored, None) => Self::QuorumNotReached {
                 acks,
                 required,
                 shortages: Vec::new(),
@@ -505,6 +516,18 @@ mod tests {
         assert_eq!(postcard::from_bytes(&new), Ok(error(Some("e"))));
         let as_old: (u8, u8, String, Option<String>) = postcard::from_bytes(&new).unwrap();
         assert_eq!(as_old, (3, 17, "r".to_owned(), None));
+    }
+
+    #[test]
+    fn interrupted_write_is_a_missed_quorum_for_older_nodes() {
+        let error = RequestError::Interrupted { required: 1, reason: "r".to_owned() };
+        let new = postcard::to_allocvec(&ForwardedResponse::from(Err(error.clone()))).unwrap();
+        let decode = |bytes| {
+            postcard::from_bytes::<ForwardedResponse>(bytes).unwrap().into_outcome(&[]).unwrap_err()
+        };
+        assert_eq!(decode(&new), error);
+        assert_eq!(postcard::from_bytes(&new), Ok((3_u8, 0_u8, 0_u32, 1_u32, true)));
+        assert_eq!(decode(&[3, 0, 0, 1, 1]), RequestError::unexpected_reply(true));
     }
 
     #[tokio::test]

@@ -83,9 +83,9 @@ pub fn acks_text(acks: &Acks) -> String {
 /// Converts a coordinator error into a problem. For a write, always includes `may_be_stored`.
 pub fn problem(error: &RequestError, is_write: bool) -> Problem {
     let code = match error {
-        RequestError::QuorumNotReached { .. } | RequestError::NoMajority { .. } => {
-            Code::QuorumNotReached
-        }
+        RequestError::QuorumNotReached { .. }
+        | RequestError::Interrupted { .. }
+        | RequestError::NoMajority { .. } => Code::QuorumNotReached,
         RequestError::ConditionFailed { .. } => Code::PreconditionFailed,
         RequestError::Deadline { .. } => Code::Deadline,
         RequestError::Overloaded { .. } => Code::Overloaded,
@@ -114,6 +114,10 @@ pub fn problem(error: &RequestError, is_write: bool) -> Problem {
             let names: Vec<String> =
                 shortages.iter().map(|shortage| shortage.datacenter.clone()).collect();
             if names.is_empty() { problem } else { problem.with("data_centers", names) }
+        }
+        RequestError::Interrupted { required, .. } => {
+            let hint = "Read the key to see the outcome, or repeat the write if that is safe.";
+            problem.with("acks", 0_u32).with("required", *required).hint(hint)
         }
         RequestError::NoMajority { acks, required, .. } => {
             let hint = "Try again when a majority of the key's owners is back.";

@@ -319,6 +319,12 @@ fn coordinator_errors_map_to_problem_codes() {
                 "deadline",
                 false,
             ),
+            (
+                RequestError::Moved { epoch: 2 }.after_stored_round(1),
+                503,
+                "quorum_not_reached",
+                true,
+            ),
             (RequestError::Overloaded { retry_after_ms: 1_200 }, 503, "overloaded", false),
             (RequestError::BadToken { reason: "foreign".to_owned() }, 400, "bad_context", false),
             (
