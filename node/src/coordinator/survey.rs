@@ -176,6 +176,27 @@ pub(super) async fn await_pops(
 }
 
 impl Worker {
+    /// Returns a member whose cluster document is newer than `epoch`, if one says so in time.
+    pub async fn member_ahead_of(&self, epoch: u64, deadline: Instant) -> Option<NodeId> {
+        let view = self.views.load();
+        let members = view.formed.as_ref()?.ring.document().members.keys();
+        let calls =
+            members.filter(|node| **node != view.me).filter_map(|&node| {
+                let (address, request) =
+                    (view.reachable(node)?, Request::FetchDocument { have_epoch: epoch });
+                Some(async move {
+                    (node, self.peers.call(node, address, None, request, deadline).await)
+                })
+            });
+        let mut calls = FuturesUnordered::from_iter(calls);
+        while let Some((node, reply)) = calls.next().await {
+            if let Ok(Reply::Document(Some(_))) = reply {
+                return Some(node);
+            }
+        }
+        None
+    }
+
     /// Waits until all reachable members have this node's cluster document, or for the deadline.
     pub async fn spread_document(&self, deadline: Instant) {
         while Instant::now() < deadline {

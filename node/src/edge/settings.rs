@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use kvasir_admin_api::{BucketList, BucketResponse};
@@ -11,8 +12,10 @@ use tokio::time::Instant;
 use super::buckets::{Buckets, SettingsError};
 use crate::cluster::ProposeError;
 use crate::cluster::{BucketChange, ChangeError, ControlHandle, initial_mode};
-use crate::coordinator::{ModeEffect, Worker};
+use crate::coordinator::{ModeEffect, RequestError, Worker};
 use crate::replica::{FormedCluster, SharedView};
+
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct ClusterBuckets {
     pub views: Arc<SharedView>,
@@ -42,11 +45,30 @@ impl ClusterBuckets {
         let certain = match self.coordinator.mode_effect(bucket).await {
             Ok(ModeEffect::None) => return Ok(()),
             // Another node declared the bucket meanwhile, so its mode can no longer change.
-            _ if self.settings(bucket.clone())?.declared => return Ok(()),
+            _ if self.is_declared_by_now(bucket).await? => return Ok(()),
             Ok(effect) => effect == ModeEffect::ChangesValues,
             Err(cause) => return Err(SettingsError::KeysUnchecked(cause)),
         };
         Err(SettingsError::HasKeys { bucket: bucket.to_string(), certain })
+    }
+
+    /// Asks the other members too, since keys can be seen before the document that declared them.
+    async fn is_declared_by_now(&self, bucket: &BucketName) -> Result<bool, SettingsError> {
+        let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+        loop {
+            let epoch = self.views.load().epoch();
+            if self.settings(bucket.clone())?.declared {
+                return Ok(true);
+            }
+            let Some(holder) = self.coordinator.member_ahead_of(epoch, deadline).await else {
+                return Ok(self.settings(bucket.clone())?.declared);
+            };
+            self.control.pull(holder, epoch + 1);
+            if !self.views.wait_for_epoch(epoch + 1, deadline).await {
+                let reason = "a newer cluster document did not arrive in time".to_owned();
+                return Err(SettingsError::KeysUnchecked(RequestError::NotServing { reason }));
+            }
+        }
     }
 }
 

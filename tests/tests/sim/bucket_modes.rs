@@ -36,6 +36,21 @@ fn mode_that_hides_siblings_needs_force() {
     });
 }
 
+#[test]
+fn node_that_missed_a_new_database_does_not_refuse_its_keys() {
+    run(async {
+        let db = Database::new(1, (3, 3), &[], Planted::default()).await;
+        for database in 1..6 {
+            let select = format!("SELECT {database}");
+            db.split(&[2]);
+            assert_eq!(db.pipeline(0, &[select.clone(), "HSET h a 1 b 2".into()]).await[1], "2");
+            db.heal();
+            assert_eq!(db.pipeline(2, &[select, "HLEN h".into()]).await[1], "2");
+            sleep_secs(5).await;
+        }
+    });
+}
+
 /// Returns the hosts that own the key `k` of a bucket, and the others.
 pub async fn owners_and_others(db: &Database, bucket: &str) -> (Vec<usize>, Vec<usize>) {
     let (mut owners, mut others) = (Vec::new(), Vec::new());
