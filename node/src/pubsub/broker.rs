@@ -10,12 +10,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use kvasir_core::id::NodeId;
-use tokio::sync::mpsc;
+use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::hub::{Hub, Outgoing, PubSubPeer};
 use super::mailbox::bytes;
 use super::mirror::MIRROR_TTL;
+use crate::diagnosis::waits::{self, Cause};
 use crate::peer::pubsub::{Message, PubSubReply, PubSubRequest, TopicSelector};
 use crate::peer::{BATCH_BYTES, BATCH_KEYS_MAX, Peers, Refusal, Reply, Request};
 use crate::replica::{ClusterView, SharedView};
@@ -45,15 +46,19 @@ pub enum BrokerError {
 /// Yields the number of subscribers that received a message.
 pub struct PublishReceipt {
     local: u64,
-    remote: Option<(mpsc::UnboundedReceiver<u64>, Instant)>,
+    remote: Vec<(NodeId, oneshot::Receiver<u64>)>,
+    deadline: Instant,
 }
 
 impl PublishReceipt {
     pub async fn count(self) -> u64 {
-        let Some((mut counts, deadline)) = self.remote else { return self.local };
         let mut sum = self.local;
-        while let Ok(Some(count)) = timeout_at(deadline, counts.recv()).await {
-            sum += count;
+        for (node, count) in self.remote {
+            if let Ok(Ok(count)) =
+                waits::on(Cause::Peer(node), timeout_at(self.deadline, count)).await
+            {
+                sum += count;
+            }
         }
         sum
     }
@@ -140,15 +145,15 @@ impl Broker {
                 targets.push(node);
             }
         }
-        let mut channel = None;
+        let mut remote = Vec::new();
         for node in targets {
             let peer = peers.entry(node).or_default();
             if peer.is_full() {
                 stats.lost.fetch_add(peer.mirror.matches(&message.channel).into(), Relaxed);
                 continue;
             }
-            let receipt = (!peer.is_silent(now))
-                .then(|| channel.get_or_insert_with(mpsc::unbounded_channel).0.clone());
+            let (receipt, count) = (!peer.is_silent(now)).then(oneshot::channel).unzip();
+            remote.extend(count.map(|count| (node, count)));
             peer.queued_bytes += bytes(message);
             peer.queue.push_back(Outgoing { message: message.clone(), receipt });
             if !std::mem::replace(&mut peer.is_sending, true) {
@@ -158,8 +163,8 @@ impl Broker {
         }
         drop(peers);
         stats.published.fetch_add(1, Relaxed);
-        let remote = channel.map(|(_, counts)| (counts, now + CLIENT_WAIT_TIMEOUT));
-        Ok(PublishReceipt { local: self.hub.deliver(message, &patterns), remote })
+        let local = self.hub.deliver(message, &patterns);
+        Ok(PublishReceipt { local, remote, deadline: now + CLIENT_WAIT_TIMEOUT })
     }
 
     fn with_peer<T>(&self, node: NodeId, change: impl FnOnce(&mut PubSubPeer) -> T) -> T {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
-use tokio::sync::mpsc;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::mailbox::{MailboxLimits, SharedMessage};
@@ -21,7 +21,7 @@ use crate::time_slice::{pause, timed};
 pub(super) struct Outgoing {
     pub message: Message,
     /// Reports to the publisher how many of the peer's subscribers received the message.
-    pub receipt: Option<mpsc::UnboundedSender<u64>>,
+    pub receipt: Option<oneshot::Sender<u64>>,
 }
 
 #[derive(Default)]

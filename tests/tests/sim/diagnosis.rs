@@ -174,9 +174,9 @@ fn request_that_gives_up_on_a_slow_member_names_it() {
         };
         join_all([("first", 0), ("second", 50)].map(write)).await;
         assert!(spent_on(db, "second").await[0].queue_ms > 100.0);
-        db.command(0, "DBSIZE").await;
+        db.pipeline(0, &["DBSIZE", "PUBLISH c m"].map(str::to_owned)).await;
         let (slow, delayed) = (top(db, 0).await.slow_requests, Some(db.node_id(2).await));
-        for command in ["SET", "DBSIZE"] {
+        for command in ["SET", "DBSIZE", "PUBLISH"] {
             let spent = &slow.iter().find(|one| one.command == command).expect(command).spent;
             assert_eq!((spent.peer, spent.other_ms < 3.0), (delayed, true), "{command}: {spent}");
         }

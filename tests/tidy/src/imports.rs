@@ -142,7 +142,7 @@ const NODE: &[ImportRule] = &[
     ("batcher", &[]),
     ("glob", &[]),
     ("time_slice", &["diagnosis"]),
-    ("pubsub", &["glob", "time_slice", "peer", "replica"]),
+    ("pubsub", &["diagnosis", "glob", "time_slice", "peer", "replica"]),
     ("cluster", &["world", "planted", "config", "peer", "replica", "small_files"]),
     ("background", &["batcher", "world", "planted", "config", "peer", "replica", "small_files"]),
     (

@@ -15,7 +15,6 @@ use super::super::reply_buffer::ReplyBuffer;
 use super::super::run::RedisPort;
 use super::super::unsupported;
 use super::{Session, error};
-use crate::diagnosis::waits::{self, Cause};
 use crate::pubsub::{BrokerError, Message, PublishReceipt, Subscriber, Topic, TopicSelector};
 
 impl From<BrokerError> for RedisReply {
@@ -59,7 +58,7 @@ fn confirmation(command: &'static str, name: Option<Bytes>, count: usize) -> Red
 /// Returns the reply to `PUBLISH`: the number of receivers.
 pub(super) async fn publish_reply(published: Result<PublishReceipt, RedisReply>) -> RedisReply {
     match published {
-        Ok(receipt) => RedisReply::Number(waits::on(Cause::Peers, receipt.count()).await as i64),
+        Ok(receipt) => RedisReply::Number(receipt.count().await as i64),
         Err(refused) => refused,
     }
 }
