@@ -32,12 +32,14 @@ pub enum RequestError {
     /// The deadline passed first; fields as in [`Self::QuorumNotReached`]. More time may help.
     #[error("the deadline passed with {acks} of {required} required replicas{}", format_shortages(.shortages))]
     Deadline { acks: u32, required: u32, shortages: Vec<DatacenterShortfall>, may_be_stored: bool },
-    /// A write may be stored, and was then stopped by an error that otherwise means it is not.
-    #[error("the write was interrupted: {reason}")]
+    /// A request was stopped after its first write, by an error that otherwise precedes all writes.
+    #[error("the request was interrupted: {reason}")]
     Interrupted {
         /// Reported to HTTP clients and older nodes, for which this is [`Self::QuorumNotReached`].
         required: u32,
         reason: String,
+        /// False for an atomic read, whose proposal changes no value.
+        may_be_stored: bool,
     },
     /// An atomic operation got no majority. A retry helps once nodes are back.
     #[error(
@@ -162,11 +164,11 @@ impl RequestError {
         match self {
             Self::QuorumNotReached { may_be_stored, .. }
             | Self::Deadline { may_be_stored, .. }
+            | Self::Interrupted { may_be_stored, .. }
             | Self::NoMajority { may_be_stored, .. }
             | Self::DiskFull { may_be_stored }
             | Self::HoldsElements { may_be_stored }
             | Self::DiskFailed { may_be_stored, .. } => *may_be_stored,
-            Self::Interrupted { .. } => true,
             _ => false,
         }
     }
@@ -210,8 +212,14 @@ impl RequestError {
                     may_be_stored: true,
                 }
             }
-            Self::Interrupted { .. } => self,
-            other => Self::Interrupted { required: stored, reason: other.to_string() },
+            Self::Interrupted { required, reason, .. } => {
+                Self::Interrupted { required, reason, may_be_stored: true }
+            }
+            other => Self::Interrupted {
+                required: stored,
+                reason: other.to_string(),
+                may_be_stored: true,
+            },
         }
     }
 
@@ -227,8 +235,8 @@ impl RequestError {
                 Self::Deadline { acks, required, shortages, may_be_stored }
             }
             Self::DiskFull { .. } => Self::DiskFull { may_be_stored },
-            Self::Interrupted { required, .. } if !proposed => {
-                Self::NoMajority { acks: 0, required, may_be_stored }
+            Self::Interrupted { required, reason, .. } => {
+                Self::Interrupted { required, reason, may_be_stored }
             }
             other if proposed => other.after_stored_round(1),
             other => other,
@@ -358,8 +366,11 @@ mod tests {
         ] {
             let after = error.clone().after_stored_round(2);
             assert!(after.may_be_stored(), "{error}");
-            assert!(after.to_string().ends_with(&error.to_string()), "{after}");
-            assert!(!after.into_atomic_read_error().may_be_stored(), "{error}");
+            let of_read = after.clone().into_atomic_read_error();
+            assert!(!of_read.may_be_stored(), "{error}");
+            for converted in [after, of_read] {
+                assert!(converted.to_string().ends_with(&error.to_string()), "{converted}");
+            }
         }
     }
 }

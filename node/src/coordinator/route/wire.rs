@@ -250,7 +250,9 @@ impl From<RequestError> for WireError {
                     false => Self::QuorumIn(acks, required, may_be_stored, shortages),
                 }
             }
-            E::Interrupted { required, reason } => Self::Quorum(0, required, true, Some(reason)),
+            E::Interrupted { required, reason, may_be_stored } => {
+                Self::Quorum(0, required, may_be_stored, Some(reason))
+            }
             E::Deadline { acks, required, shortages, may_be_stored } => {
                 match shortages.is_empty() {
                     true => Self::Deadline(acks, required, may_be_stored),
@@ -294,8 +296,8 @@ impl From<WireError> for RequestError {
     fn from(error: WireError) -> Self {
         use LevelError as L;
         match error {
-            WireError::Quorum(_, required, _, Some(reason)) => {
-                Self::Interrupted { required, reason }
+            WireError::Quorum(_, required, may_be_stored, Some(reason)) => {
+                Self::Interrupted { required, reason, may_be_stored }
             }
             WireError::Quorum(acks, required, may_be_stored, None) => Self::QuorumNotReached {
                 acks,
@@ -520,7 +522,7 @@ mod tests {
 
     #[test]
     fn interrupted_write_is_a_missed_quorum_for_older_nodes() {
-        let error = RequestError::Interrupted { required: 1, reason: "r".to_owned() };
+        let error = RequestError::Moved { epoch: 2 }.after_stored_round(1);
         let new = postcard::to_allocvec(&ForwardedResponse::from(Err(error.clone()))).unwrap();
         let decode = |bytes| {
             postcard::from_bytes::<ForwardedResponse>(bytes).unwrap().into_outcome(&[]).unwrap_err()
