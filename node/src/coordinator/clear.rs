@@ -6,7 +6,8 @@
 //! acknowledge writes by themselves, which the clear would then erase.
 //!
 //! Deletes miss the items that a blocking pop has taken, which go back if its client leaves. So they
-//! are followed by a wait for those pops, and repeated if any items went back.
+//! are followed by a wait for those pops, and repeated if any items went back. An item can escape
+//! every pass, so if items keep going back, the cluster document takes the clear over.
 
 use std::time::Duration;
 
@@ -25,6 +26,8 @@ use crate::suspension::Overdue;
 
 /// Keys per listed page. A bucket with at most this many records counts as small.
 pub const PAGE_KEYS: usize = 1_000;
+/// Passes of deletes before the cluster document takes over, which fails the atomic writes under way.
+const PASSES_MAX: u32 = 3;
 const CONFIRM_RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An error after which the bucket may not be empty.
@@ -63,39 +66,60 @@ pub async fn step<E>(
 ) -> Result<ClearProgress, ClearError<E>> {
     let (name, short_deadline) = (bucket.as_bytes(), || Instant::now() + timeout / 4);
     let deadline = Instant::now() + timeout;
+    let can_record =
+        async || from.is_none() && coordinator.fence(name, 0, short_deadline()).await.is_some();
+    let record = async |keys, deadline| {
+        check_timely().map_err(RequestError::from)?;
+        let epoch = record_clear(deadline).await.map_err(ClearError::Document)?;
+        let unconfirmed = confirm(coordinator, name, epoch, deadline).await;
+        Ok(ClearProgress {
+            keys,
+            next: None,
+            unconfirmed: unconfirmed.ok_or(ClearError::Unconfirmed)?,
+        })
+    };
     if from.is_none() {
         let counts =
             coordinator.usage(UsageQuery::Buckets(vec![bucket.clone()]), short_deadline()).await?;
         let usage = counts.buckets.get(bucket).copied().unwrap_or_default();
         let is_small = counts.complete && usage.is_quick_to_list(PAGE_KEYS);
-        if !is_small && coordinator.fence(name, 0, short_deadline()).await.is_some() {
-            check_timely().map_err(RequestError::from)?;
-            let epoch = record_clear(deadline).await.map_err(ClearError::Document)?;
-            loop {
-                match coordinator.fence(name, epoch, deadline).await {
-                    Some(unconfirmed) => {
-                        return Ok(ClearProgress { keys: usage.keys, next: None, unconfirmed });
-                    }
-                    None if Instant::now() + CONFIRM_RETRY_INTERVAL < deadline => {
-                        sleep(CONFIRM_RETRY_INTERVAL).await
-                    }
-                    None => return Err(ClearError::Unconfirmed),
-                }
-            }
+        if !is_small && can_record().await {
+            return record(usage.keys, deadline).await;
         }
     }
-    let (bucket, mut keys) = (&Bytes::copy_from_slice(name), 0);
+    let (bucket, mut keys, mut passes) = (&Bytes::copy_from_slice(name), 0, 0);
     let mut list_deadline = deadline;
     loop {
         let (began, start) = (Instant::now(), (from.unwrap_or(0), list_deadline));
         let page = delete_page(coordinator, bucket, start, (timeout, &check_timely)).await?;
-        keys += page.keys;
+        (keys, passes) = (keys + page.keys, passes + 1);
         if coordinator.await_pops(bucket, began, timeout).await {
             return Ok(ClearProgress { keys, ..page });
-        } else if Instant::now() >= deadline {
+        }
+        let is_late = Instant::now() >= deadline;
+        if (is_late || passes >= PASSES_MAX) && can_record().await {
+            return record(keys, Instant::now() + timeout).await;
+        } else if is_late {
             return Err(ClearError::PopsMayReturn);
         }
         list_deadline = Instant::now() + timeout;
+    }
+}
+
+/// Waits until enough members have the clear of `epoch`, and returns the others.
+async fn confirm(
+    coordinator: &dyn Coordinator,
+    bucket: &[u8],
+    epoch: u64,
+    deadline: Instant,
+) -> Option<Vec<NodeId>> {
+    loop {
+        match coordinator.fence(bucket, epoch, deadline).await {
+            None if Instant::now() + CONFIRM_RETRY_INTERVAL < deadline => {
+                sleep(CONFIRM_RETRY_INTERVAL).await
+            }
+            unconfirmed => return unconfirmed,
+        }
     }
 }
 

@@ -199,32 +199,76 @@ fn flush_waits_for_the_pops_of_a_slow_node() {
 }
 
 #[test]
-fn flush_fails_while_a_stuck_pop_may_put_its_item_back() {
-    run(async {
-        let mut failures = 0;
-        for moment in moments().take(6) {
-            let (db, owners, host) = &slow_cluster().await;
-            let flusher = (0..5).find(|other| other != host && !owners.contains(other)).unwrap();
-            db.command(flusher, "RPUSH k a").await;
-            let waiter = start(db, *host, "BLPOP k 0").await;
-            sleep(moment).await;
-            waiter.abort();
-            // The flusher still hears the waiter's node, but the owners do not.
-            owners.iter().for_each(|to| db.network_faults.set_lag(*host, *to, 500 * ROUND_TRIP));
-            let reply = db.command(flusher, "FLUSHDB").await;
-            delay_all_links(db, 5, ROUND_TRIP);
-            sleep_secs(40).await;
-            if reply != "OK" {
-                assert!(
-                    reply.starts_with("-UNKNOWN") && reply.contains("blocking pops"),
-                    "{reply}"
-                );
-                assert_replies(db, &[flusher], &[("FLUSHDB", "OK")]).await;
-                failures += 1;
+fn flush_outlasts_a_stuck_pop_or_fails() {
+    // With two members down, the cluster document cannot take the clear over.
+    for down in [0, 2] {
+        run(async move {
+            let mut failures = 0;
+            for moment in moments().take(6) {
+                let mut db = cluster(7, &[]).await;
+                let (owners, others) = owners_and_others(&db, "redis-0").await;
+                let (host, flusher) = (others[0], others[1]);
+                for other in &others[2..2 + down] {
+                    db.crash(*other, Crash::Process).await;
+                }
+                let db = &db;
+                delay_all_links(db, 7, ROUND_TRIP);
+                db.command(flusher, "RPUSH k a").await;
+                let waiter = start(db, host, "BLPOP k 0").await;
+                sleep(moment).await;
+                waiter.abort();
+                // The flusher still hears the waiter's node, but the owners do not.
+                owners.iter().for_each(|to| db.network_faults.set_lag(host, *to, 500 * ROUND_TRIP));
+                let reply = db.command(flusher, "FLUSHDB").await;
+                delay_all_links(db, 7, ROUND_TRIP);
+                sleep_secs(40).await;
+                if reply != "OK" {
+                    let is_expected =
+                        reply.starts_with("-UNKNOWN") && reply.contains("blocking pops");
+                    assert!(is_expected, "{reply}");
+                    assert_replies(db, &[flusher], &[("FLUSHDB", "OK")]).await;
+                    failures += 1;
+                }
+                let left = db.command(flusher, "LRANGE k 0 -1").await;
+                assert_eq!(left, "", "after {moment:?}: {reply}");
             }
-            assert_eq!(db.command(flusher, "LRANGE k 0 -1").await, "", "after {moment:?}: {reply}");
-        }
-        assert!(failures > 0);
+            assert_eq!(failures > 0, down > 0, "{failures} failures");
+        });
+    }
+}
+
+#[test]
+fn clients_that_keep_leaving_do_not_starve_a_flush() {
+    run(async {
+        let (db, owners, _) = &slow_cluster().await;
+        let is_over = &Cell::new(false);
+        let traffic = async {
+            let pops = ["BLPOP k 0", "BLPOP l 0", "BLPOP m 0"].into_iter().cycle();
+            for (pop, host) in pops.zip((0..5).cycle()).take_while(|_| !is_over.get()) {
+                start(db, owners[1], "RPUSH k new; RPUSH l new; RPUSH m new").await;
+                let waiter = start(db, host, pop).await;
+                spawn_local(async move {
+                    sleep(2 * ROUND_TRIP).await;
+                    waiter.abort();
+                });
+                sleep(ROUND_TRIP / 2).await;
+            }
+        };
+        let flushes = async {
+            for _ in 0..5 {
+                db.command(owners[0], "RPUSH k old old old old old old old old").await;
+                sleep(10 * ROUND_TRIP).await;
+                assert_replies(db, &[owners[0]], &[("FLUSHDB", "OK")]).await;
+                for _ in 0..10 {
+                    let items = db.command(owners[0], "LRANGE k 0 -1").await;
+                    assert!(!items.contains("old"), "{items}");
+                    sleep(5 * ROUND_TRIP).await;
+                }
+            }
+            is_over.set(true);
+        };
+        tokio::join!(traffic, flushes);
+        assert!(db.incarnation(owners[0]) > 0, "deletes alone were enough");
     });
 }
 

@@ -51,9 +51,9 @@ pub(super) async fn post(
         }
         Err(ClearError::Document(error)) => Err(buckets::problem(&error)),
         Err(error @ (ClearError::Unconfirmed | ClearError::PopsMayReturn)) => {
-            Err(Problem::new(Code::NoMajority, error.to_string())
-                .with("may_be_chosen", true)
-                .retry_after_ms(1_000))
+            let problem = Problem::new(Code::NoMajority, error.to_string());
+            let hint = "Repeat the clear when more members are up.";
+            Err(problem.with("may_be_chosen", true).retry_after_ms(1_000).hint(hint))
         }
     }
 }
