@@ -98,7 +98,11 @@ pub async fn step<E>(
         }
         let is_late = Instant::now() >= deadline;
         if (is_late || passes >= PASSES_MAX) && can_record().await {
-            return record(keys, Instant::now() + timeout).await;
+            return record(keys, Instant::now() + timeout).await.map_err(|error| match error {
+                // The document's refusal would tell the client that nothing has changed.
+                ClearError::Document(_) => ClearError::PopsMayReturn,
+                other => other,
+            });
         } else if is_late {
             return Err(ClearError::PopsMayReturn);
         }

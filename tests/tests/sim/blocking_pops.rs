@@ -238,6 +238,27 @@ fn flush_outlasts_a_stuck_pop_or_fails() {
 }
 
 #[test]
+fn flush_that_the_document_refuses_after_its_deletes_reports_them() {
+    run(async {
+        let (db, owners, host) = &slow_cluster().await;
+        let flusher = (0..5).find(|other| other != host && !owners.contains(other)).unwrap();
+        db.pipeline(flusher, &["RPUSH k a", "SET other 1"].map(String::from)).await;
+        let waiter = start(db, *host, "BLPOP k 0").await;
+        sleep(3 * ROUND_TRIP).await;
+        waiter.abort();
+        owners.iter().for_each(|to| db.network_faults.set_lag(*host, *to, 500 * ROUND_TRIP));
+        let flush = start(db, flusher, "FLUSHDB").await;
+        sleep_secs(2).await;
+        assert_eq!(db.command(flusher, "EXISTS other").await, "0");
+        let path = format!("/v1/restores/{}", db.document(flusher).unwrap().epoch + 1);
+        let lock = db.http(flusher, Method::PUT, &path, r#"{"source":{"backup":"b"}}"#);
+        let (_, reply) = tokio::join!(lock, flush);
+        let reply = reply.unwrap();
+        assert!(reply.starts_with("-UNKNOWN") && reply.contains("keys were deleted"), "{reply}");
+    });
+}
+
+#[test]
 fn clients_that_keep_leaving_do_not_starve_a_flush() {
     run(async {
         let (db, owners, _) = &slow_cluster().await;
