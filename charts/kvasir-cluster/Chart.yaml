@@ -2,8 +2,8 @@ apiVersion: v2
 name: kvasir-cluster
 description: One Kvasir cluster, as a KVCluster for the Kvasir operator, with its alerts and dashboard.
 type: application
-version: 0.9.0
-appVersion: 0.9.0
+version: 0.10.0
+appVersion: 0.10.0
 # Older versions reject the CRD: its validation rules exceed their cost budget.
 kubeVersion: ">=1.30.0-0"
 keywords: [kvasir, database, key-value]

@@ -16,10 +16,15 @@ impl FeatureLevel {
     /// The level of a document that names none, and the lowest at which this build runs.
     pub const BASE: Self = Self(8);
     /// The highest level that this build supports.
-    pub const LATEST: Self = Self(9);
+    pub const LATEST: Self = Self(10);
 
     pub fn is_base(&self) -> bool {
         *self == Self::BASE
+    }
+
+    /// Whether the formats and messages of version 0.10 may be used.
+    pub fn has_10(&self) -> bool {
+        self.0 >= 10
     }
 
     /// Returns the highest level that this build and all these nodes allow. A node that has not
