@@ -69,6 +69,10 @@ pub enum Bug {
     RunLate,
     /// A transaction that reads a key and then deletes it merges, instead of being atomic.
     MergeAfterRead,
+    /// A Redis database counts fallback replicas, like other buckets.
+    SloppyRedis,
+    /// Commands such as `INCR` merge under a lease, although their database is not at local levels.
+    MergeUnderLease,
 }
 
 /// The planted bug and disabled repair mechanisms of a test, if any.

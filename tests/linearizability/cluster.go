@@ -141,9 +141,16 @@ func (c *cluster) processOf(node int) (process *os.Process) {
 
 // declaration returns the arguments of the command that sets up a bucket.
 func (b *bucket) declaration(planted bool) []string {
-	arguments := []string{"bucket", "set", b.name, "--server", httpAddress(0), "--sloppy", strconv.FormatBool(b.sloppy)}
+	arguments := []string{"bucket", "set", b.name, "--server", httpAddress(0), "--durability", "group"}
+	if b == merging || b == siblings || planted {
+		// Plain reads are linearizable only without fallback replicas. The other buckets never use them.
+		arguments = append(arguments, "--sloppy", "false")
+	}
 	if planted {
-		return append(arguments, "--atomic", "off")
+		// A Redis database does without atomic operations only at a local level.
+		return append(arguments, "-w", "local_quorum", "--atomic", "off")
+	} else if b.w != "" {
+		return append(arguments, "-w", b.w)
 	} else if b.atomic != "" {
 		return append(arguments, "--atomic", b.atomic)
 	}

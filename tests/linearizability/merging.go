@@ -6,8 +6,8 @@ import (
 	"strings"
 )
 
-// A plain ZADD merges, so it is not ordered with atomic pops, and checkMembers takes the place of Porcupine.
-var mergingScores = &workload{"zsets-merging", strict, []command{
+// At a local level, a plain ZADD merges, so it is not ordered with atomic pops, and checkMembers takes the place of Porcupine.
+var mergingScores = &workload{"zsets-merging", merging, []command{
 	plainRead("ZRANGE", verbatim, "0", "-1"), addNewMember, addNewMember, addNewMember, zpopmin, zpopmax,
 }}
 

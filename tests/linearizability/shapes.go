@@ -23,6 +23,8 @@ func runShapes(ctx context.Context, binary, folder string) error {
 	for _, b := range buckets {
 		s.command(strings.Join(b.declaration(false), " "))
 	}
+	// With a second data center, reads could miss the writes at a local level.
+	s.command("bucket set " + merging.name + " --server " + httpAddress(0) + " -w quorum")
 	if s.err != nil {
 		return s.err
 	}

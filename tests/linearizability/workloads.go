@@ -12,16 +12,16 @@ type bucket struct {
 	name string
 	// Empty for the default, `conditional`.
 	atomic string
-	// Plain reads are linearizable only without it.
-	sloppy bool
+	// Empty for the default, `quorum`.
+	w string
 }
 
 var (
-	defaults  = &bucket{name: "redis-0", sloppy: true}
-	strict    = &bucket{name: "redis-1"}
+	defaults  = &bucket{name: "redis-0"}
+	merging   = &bucket{name: "redis-1", w: "local_quorum"}
 	allAtomic = &bucket{name: "redis-2", atomic: "all"}
 	siblings  = &bucket{name: "documents"}
-	buckets   = []*bucket{defaults, strict, allAtomic, siblings}
+	buckets   = []*bucket{defaults, merging, allAtomic, siblings}
 )
 
 // A workload is the commands that clients mix on one key. The first shows the whole key.
@@ -38,10 +38,10 @@ type command struct {
 	needsAtomic bool
 }
 
-// Porcupine gets plain writes only where `atomic` is `all`: elsewhere they may merge, or take effect twice.
+// Porcupine gets a plain SET only where `atomic` is `all`: elsewhere it may take effect twice.
 var workloads = []*workload{
 	{"strings", defaults, []command{getex, setNX, setXX, setGet, keepTTL, getdel, appendTo, compareAndSet}},
-	{"strings-strict", strict, []command{get, setnx, getset, getdel, appendTo, compareAndSet, watch}},
+	{"strings-plain", defaults, []command{get, setnx, getset, getdel, appendTo, compareAndSet, watch}},
 	{"hashes", defaults, []command{scriptedHash, hsetnx, hincrbyfloat, takeField}},
 	{"sets", defaults, []command{scriptedSet, spop, scriptedAdd, addAndPop}},
 	{"lists", defaults, []command{lrange, llen, lpush, rpush, rpush, lpop, rpop, rotate, lrem, cappedPush, scriptedPop}},
@@ -50,10 +50,11 @@ var workloads = []*workload{
 	{"zsets-blocking", defaults, []command{scriptedScores, zaddNX, zaddNX, zaddGT, bzpopmin, bzpopmax, bzmpop}},
 	mergingScores,
 	{"counters-all", allAtomic, []command{get, incr, incr, decrby, setNumber, del}},
-	{"hashes-all", allAtomic, []command{hgetall, hset, hsetnx, hincrby, hdel}},
-	{"sets-all", allAtomic, []command{smembers, sadd, sadd, srem, spop}},
-	{"lists-all", allAtomic, []command{lrange, lpush, rpush, rpush, lpop, del}},
-	{"zsets-all", allAtomic, []command{zrange, zadd, zadd, zincrby, zrem, zpopmin, zremrangebyscore}},
+	{"counters", defaults, []command{get, incr, incr, decrby, del}},
+	{"hashes-plain", defaults, []command{hgetall, hset, hsetnx, hincrby, hdel}},
+	{"sets-plain", defaults, []command{smembers, sadd, sadd, srem, spop}},
+	{"lists-plain", defaults, []command{lrange, lpush, rpush, rpush, lpop, del}},
+	{"zsets-plain", defaults, []command{zrange, zadd, zadd, zincrby, zrem, zpopmin, zremrangebyscore}},
 	{"http", siblings, []command{httpGet, putIfAbsent, putIfMatch, putIfMatch, deleteIfMatch}},
 }
 

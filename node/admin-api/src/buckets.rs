@@ -73,14 +73,15 @@ impl std::fmt::Display for ClusterIdentity {
 impl BucketResponse {
     pub fn from_document(document: &Document, bucket: BucketName) -> Self {
         let declared = document.buckets.contains_key(&bucket);
-        let settings = document.settings(bucket.as_bytes()).clone();
+        let settings = document.settings(bucket.as_bytes()).effective();
         Self { bucket, declared, settings, epoch: document.epoch }
     }
 }
 
 impl BucketList {
     pub fn from_document(document: &Document) -> Self {
-        let (defaults, buckets) = (document.defaults.clone(), document.buckets.clone());
+        let buckets = document.buckets.iter().map(|(name, own)| (name.clone(), own.effective()));
+        let (defaults, buckets) = (document.defaults.effective(), buckets.collect());
         let cluster =
             Some(ClusterIdentity { id: document.cluster_id, name: document.cluster_name.clone() });
         Self {

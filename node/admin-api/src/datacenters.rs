@@ -90,7 +90,7 @@ fn outage(document: &Document, lost_replicas: u32, missing_votes: usize) -> Outa
     };
     let mut failing = LevelGroup::all(document);
     failing.retain(|LevelGroup { levels, .. }| {
-        !reaches(levels.r) || !reaches(levels.w) || (levels.all_atomic && !has_majority)
+        !reaches(levels.r) || !reaches(levels.w) || (levels.needs_majority() && !has_majority)
     });
     let mut effects = Vec::new();
     if !failing.is_empty() {

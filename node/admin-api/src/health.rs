@@ -304,7 +304,7 @@ fn serves(
     };
     reaches(levels.r, levels.sloppy)
         && reaches(levels.w, levels.sloppy)
-        && (!levels.all_atomic || reaches(ConsistencyLevel::Quorum, false))
+        && (!levels.needs_majority() || reaches(ConsistencyLevel::Quorum, false))
 }
 
 fn describe_failures(

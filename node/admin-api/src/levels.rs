@@ -14,11 +14,21 @@ pub struct Levels {
     pub sloppy: bool,
     /// Whether every write is atomic, and so needs a majority of all owners.
     pub all_atomic: bool,
+    /// See [`BucketSettings::is_exact`].
+    pub exact: bool,
+}
+
+impl Levels {
+    /// Whether ordinary writes need a majority of all owners, whatever `w` is.
+    pub fn needs_majority(self) -> bool {
+        self.all_atomic || self.exact
+    }
 }
 
 impl From<&BucketSettings> for Levels {
-    fn from(&BucketSettings { r, w, sloppy, atomic, .. }: &BucketSettings) -> Self {
-        Self { r, w, sloppy, all_atomic: atomic == AtomicMode::All }
+    fn from(settings: &BucketSettings) -> Self {
+        let BucketSettings { r, w, sloppy, atomic, .. } = settings.effective();
+        Self { r, w, sloppy, all_atomic: atomic == AtomicMode::All, exact: settings.is_exact() }
     }
 }
 
@@ -53,7 +63,8 @@ impl<'a> LevelGroup<'a> {
                 false => named("bucket", declared),
             };
             let atomic = if levels.all_atomic { ", atomic=all" } else { "" };
-            format!("{buckets} (r={}, w={}{atomic})", levels.r, levels.w)
+            let strict = if levels.exact { ", sloppy=false" } else { "" };
+            format!("{buckets} (r={}, w={}{strict}{atomic})", levels.r, levels.w)
         };
         Vec::from_iter(groups.into_iter().map(describe)).join(" and ")
     }

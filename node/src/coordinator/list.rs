@@ -138,7 +138,7 @@ impl<'a> PageBuilder<'a> {
     ) -> Result<Self, RequestError> {
         let formed = view.formed.as_ref().ok_or(RequestError::NotFormed)?;
         let document = formed.ring.document();
-        let settings = document.settings(&request.bucket);
+        let settings = document.settings(&request.bucket).effective();
         let replicas = *document.replica_range().start();
         let level = request.r.unwrap_or(settings.r);
         let sloppy = request.sloppy.unwrap_or(settings.sloppy);

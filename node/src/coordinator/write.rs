@@ -27,7 +27,7 @@ use super::messages::inbox::Inbox;
 use super::messages::replicate::{StoreAck, SyncTicket, WritePurpose};
 use super::quorum::witnesses::Witnesses;
 use super::quorum::{Event, Quorum, Stop};
-use super::request::error::RequestError;
+use super::request::error::{RequestError, check_quorum};
 use super::request::{Acks, Durability};
 use super::worker::Worker;
 use super::worker::metrics::Metrics;
@@ -164,6 +164,9 @@ async fn write_locally(
         if !plan.owns() {
             return Err(RequestError::Moved { epoch: plan.view.epoch() });
         }
+        if plan.settings.is_exact() && !options.sloppy {
+            check_owners_up(plan, &tally)?;
+        }
         match worker.enter_partition(plan) {
             Ok(_guard) => {
                 let pending = match worker
@@ -179,6 +182,20 @@ async fn write_locally(
             Err(newer) => *plan = worker.replan(plan, newer.epoch, deadline).await?,
         }
     }
+}
+
+/// Refuses a write whose level the owners that are up cannot reach. Stored here, it would fail all
+/// the same, and could replace a newer value once the others are back.
+fn check_owners_up(plan: &Plan, tally: &QuorumTally) -> Result<(), RequestError> {
+    if plan.owners.iter().all(|owner| owner.health == 0) {
+        return Ok(());
+    }
+    let is_down = |node| node != plan.view.me && plan.view.reachable(node).is_none();
+    let mut tally = tally.clone();
+    for owner in plan.owners.iter().filter(|owner| is_down(owner.node)) {
+        tally.fail(owner.node)?;
+    }
+    check_quorum(&tally, false).map(drop).map_err(|error| plan.explain(error, is_down))
 }
 
 /// Returns a tally for the `new` plan with the acknowledgements that still count: those of owners

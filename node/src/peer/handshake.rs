@@ -227,12 +227,14 @@ impl CloseReason {
 
     /// Returns what to send to a peer whose `hello` is refused for this reason.
     ///
-    /// A member that is too old for a raised level runs on an outdated volume. To 0.8, a refused
+    /// A member that is too old for a raised level runs on an outdated volume. To it, a refused
     /// protocol looks like a network partition, in which it accepts writes that would be lost. It
     /// stops serving only when its seeds belong to another cluster, so that is what it is told.
     pub(super) fn addressed_to(self, hello: &Hello) -> Self {
         match self {
-            Self::TooOld { supported, .. } if supported.is_base() && !hello.cluster.is_nil() => {
+            Self::TooOld { supported, .. }
+                if supported >= FeatureLevel::BASE && !hello.cluster.is_nil() =>
+            {
                 Self::OtherCluster { cluster: ClusterId::nil() }
             }
             other => other,

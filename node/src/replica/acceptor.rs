@@ -83,7 +83,10 @@ impl Acceptor {
         let is_costly = self.replica.is_costly_to_merge(key, &proposal);
         // A large collection is proposed in its committed form, which is close to the local one.
         let set = if proposal.is_large() { proposal.into_open() } else { proposal };
-        let ballot = self.validate_proposal(&set)?;
+        let Some((register, proposal)) = set.register().zip(set.proposal()) else {
+            return Err(Refusal::Malformed("proposal: it is not open".to_string()));
+        };
+        let (ballot, space) = (register.ballot, self.replica.disk_reserve().check_set(proposal));
         let vote = self.prepare_vote(key, ballot).await?;
         let replica = &self.replica;
         let (dots, own_generation) =
@@ -101,6 +104,12 @@ impl Acceptor {
             if epoch > set.incarnation() {
                 return Err(Refusal::stale(epoch));
             }
+            // A proposal that is accepted but cannot be committed would block its key.
+            if let Err(error) = space
+                && !set.proposal().is_some_and(|proposal| old.has_values_of(proposal))
+            {
+                return Err(error.into());
+            }
             vote(old)?;
             let (record, changed) = merge_into(old, &dots, (&set, None))?;
             Ok((changed.then(|| old.replace_with(&record)), ()))
@@ -111,15 +120,6 @@ impl Acceptor {
             });
         let Applied { out, durable } = voted.await.map_err(LocalError::from)?;
         out.map(|out| Applied { out, durable })
-    }
-
-    /// Validates a proposal, because accepting one that cannot be committed would block its key.
-    fn validate_proposal(&self, set: &SiblingSet) -> Result<Ballot, Refusal> {
-        let Some((register, proposal)) = set.register().zip(set.proposal()) else {
-            return Err(Refusal::Malformed("proposal: it is not open".to_string()));
-        };
-        self.replica.disk_reserve().check_set(proposal)?;
-        Ok(register.ballot)
     }
 
     /// Raises the ceiling if necessary, and returns a closure that votes on the stored record.

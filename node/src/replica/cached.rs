@@ -117,6 +117,16 @@ impl OldRecord<'_> {
         Ok(stored.filter(|record| record.set.incarnation() >= incarnation).unwrap_or_else(absent))
     }
 
+    /// Whether this record has seen all values and increments of `set`. A change of the TTL and an
+    /// atomic removal carry those that stay, but need no space for them.
+    pub fn has_values_of(self, set: &SiblingSet) -> bool {
+        let values = set.siblings().iter().filter(|(_, sibling)| sibling.has_value());
+        let increments = set.increments().runs().map(|run| run.first.actor.dot(run.last));
+        let mut dots = values.map(|(dot, _)| *dot).chain(increments);
+        self.decode(set.incarnation())
+            .is_ok_and(|old| dots.all(|dot| old.set.context().covers(&dot)))
+    }
+
     /// Returns the edit that stores a changed copy.
     pub fn replace_with(self, record: &Record) -> Edit<CachedKey> {
         let Some(old) = self.cached else { return Edit::Plain(put(record)) };

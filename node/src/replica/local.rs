@@ -372,7 +372,7 @@ impl Replica {
             let (record, changed) = merge_into(old, &dot_allocator, (&delta, cutoff_ms))?;
             if changed
                 && let Err(error) = disk_reserve.check_set(&delta)
-                && !only_sets_ttl(old, &delta)
+                && !old.has_values_of(&delta)
             {
                 return Err(error);
             }
@@ -422,14 +422,6 @@ pub(super) fn into_edit<T, E>(
         Ok((Some(edit), out)) => (edit, Ok(out)),
         unchanged => (Edit::Plain(Change::Keep), unchanged.map(|(_, out)| out)),
     }
-}
-
-/// Whether `delta` only changes the TTL. Such a delta also carries the values, but needs no space
-/// if they are already stored.
-fn only_sets_ttl(old: OldRecord<'_>, delta: &SiblingSet) -> bool {
-    let mut values = delta.siblings().iter().filter(|(_, sibling)| sibling.has_value());
-    let old = old.bytes.filter(|_| delta.has_ttl_change()).and_then(|_| old.decode(0).ok());
-    old.is_some_and(|old| values.all(|(dot, _)| old.set.context().covers(dot)))
 }
 
 /// Merges `delta` into a record, and returns whether that has changed. If either side has freed

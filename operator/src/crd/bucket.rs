@@ -83,7 +83,8 @@ pub struct BucketSettings {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::level")]
     pub write_quorum: Option<IntOrString>,
-    /// Whether fallback nodes count towards a quorum. Defaults to the cluster's setting.
+    /// Whether fallback nodes count towards a quorum. Defaults to the cluster's setting. A Redis
+    /// database is strict whatever this says, unless its `writeQuorum` is a local level.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sloppy_quorum: Option<bool>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -96,7 +97,8 @@ pub struct BucketSettings {
     pub mode: Option<BucketMode>,
     /// Which writes are linearizable, and so need a majority of the key's owners: none, those that
     /// depend on what the key holds, or all. `false` means `off`. If unset, the bucket keeps its
-    /// setting: at first `conditional`, or `off` in a cluster that was upgraded from 0.6.
+    /// setting: at first `conditional`, or `off` in a cluster that was upgraded from 0.6. In a
+    /// Redis database, `off` applies only at a local `writeQuorum`.
     #[serde(
         default,
         skip_serializing_if = "Option::is_none",

@@ -76,7 +76,7 @@ pub fn plan_change(
         );
         return Err(("ModeFixed", message));
     }
-    if current.declared && wanted == current.settings {
+    if current.declared && wanted.effective() == current.settings.effective() {
         return Ok(None);
     }
     if cluster.spec.paused {

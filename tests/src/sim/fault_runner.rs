@@ -72,8 +72,11 @@ impl<'a> FaultRunner<'a> {
         sim.planted = scenario.planted;
         sim.redis = scenario.redis;
         if scenario.redis {
-            // The Redis port creates its bucket with the mode that it needs.
-            sim.defaults = serde_json::json!({ "sloppy": !scenario.strict });
+            // The Redis port creates its bucket with the mode that it needs. It is strict unless
+            // it has local levels.
+            if !scenario.strict {
+                sim.defaults = serde_json::json!({ "r": "local_quorum", "w": "local_quorum" });
+            }
         } else if scenario.last_write_wins {
             sim.defaults = serde_json::json!({ "mode": "lastWriteWins" });
         }

@@ -9,7 +9,7 @@ use super::script::{Fault, FaultScript};
 
 impl Scenario {
     /// One minute of random faults on five nodes, with many clients on few keys so that commands
-    /// race. One seed in four uses sloppy quorums.
+    /// race. One seed in four has local levels, and so sloppy quorums and merging commands.
     pub fn redis(seed: u64) -> Self {
         let mut rng = SmallRng::seed_from_u64(seed ^ 0x6379);
         let chaos_ms = 60_000;

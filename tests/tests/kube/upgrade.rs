@@ -60,21 +60,21 @@ fn upgrade_from_previous_version_keeps_data_and_access_control() {
     for (image, version) in [("dev", env!("CARGO_PKG_VERSION")), ("old", old.trim())] {
         shell.run(&format!(
             "helm upgrade demo charts/kvasir-cluster --reuse-values --wait --timeout=270s \
-             --set spec.image=localhost/kvasir:{image},spec.featureLevelMax=8"
+             --set spec.image=localhost/kvasir:{image},spec.featureLevelMax=9"
         ));
         kvc.wait_ready(READY_TIMEOUT);
         load.wait_for_progress(100);
         let status = kvc.object()["status"].clone();
         let mut nodes = status["nodeStatuses"].as_array().expect("nodes").iter();
         assert!(nodes.all(|node| node["version"] == version), "{status}");
-        assert_eq!(status["featureLevel"], 8);
+        assert_eq!(status["featureLevel"], 9);
     }
 
     // The access file must be kept even though this upgrade omits the earlier values.
     shell.run("helm upgrade demo charts/kvasir-cluster --set secure=true --wait --timeout=270s");
     shell.run("kubectl wait kvc/demo kvu/demo-app --for=condition=Ready --timeout=4m");
     assert_eq!(kvc.object()["status"]["version"], env!("CARGO_PKG_VERSION"));
-    shell.run("kubectl wait kvc/demo --for=jsonpath='{.status.featureLevel}'=9 --timeout=2m");
+    shell.run("kubectl wait kvc/demo --for=jsonpath='{.status.featureLevel}'=10 --timeout=2m");
     load.wait_for_progress(300);
     load.check_history();
 

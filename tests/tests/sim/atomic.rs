@@ -15,7 +15,7 @@ use kvasir_tests::sim::{NetworkConditions, Scenario, atomic, has_fresh_seeds, ru
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::database::{Database, reply_text, sleep_secs};
+use crate::database::{Database, let_merge, reply_text, sleep_secs};
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
@@ -189,6 +189,7 @@ fn increments_count_once_despite_pauses_and_partitions() {
         }
         assert_eq!(db.command(0, "GET counter").await, "30");
         let db = cluster(4, &[]).await;
+        let_merge(&db, 0).await;
         db.split(&[0, 1]);
         sleep_secs(20).await;
         for key in 0..8 {
@@ -466,9 +467,12 @@ fn atomic_setting_selects_which_commands_are_atomic() {
         let client = Connection::new(&db, 0);
         let rounds = async || db.metric(0, "kvasir_atomic_rounds_total").await;
         let mut counted = Vec::new();
-        for atomic in ["off", "conditional", "all"] {
-            db.json(0, Method::PUT, "/v1/buckets/redis-0", &format!(r#"{{"atomic":"{atomic}"}}"#))
-                .await;
+        let modes = ["off", "conditional", "all"];
+        for (w, atomic) in
+            ["local_quorum", "quorum"].into_iter().flat_map(|w| modes.map(|m| (w, m)))
+        {
+            let settings = format!(r#"{{"w":"{w}","atomic":"{atomic}"}}"#);
+            db.json(0, Method::PUT, "/v1/buckets/redis-0", &settings).await;
             sleep_secs(3).await;
             let mut atomic_commands = BTreeSet::new();
             for command in ["GET key", "SET key 1", "INCR key", "SET key 1 XX"] {
@@ -480,15 +484,14 @@ fn atomic_setting_selects_which_commands_are_atomic() {
             for command in ["WATCH key; UNWATCH; WATCH key", "EVAL|return 1|1|key"] {
                 assert_eq!(
                     client.send(command).await.contains("--atomic conditional"),
-                    atomic == "off",
+                    (w, atomic) == ("local_quorum", "off"),
                     "{command}"
                 );
             }
             client.send("UNWATCH").await;
         }
-        assert_eq!(
-            counted,
-            [vec![], vec!["SET key 1 XX"], vec!["INCR key", "SET key 1", "SET key 1 XX"]]
-        );
+        let (exact, all) =
+            (["INCR key", "SET key 1 XX"], ["INCR key", "SET key 1", "SET key 1 XX"]);
+        assert_eq!(counted, [&[][..], &["SET key 1 XX"], &all, &exact, &exact, &all]);
     });
 }

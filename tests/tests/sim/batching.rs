@@ -10,6 +10,7 @@ use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{Sim, run};
 use tokio::time::sleep;
 
+use crate::database::let_merge;
 use crate::redis::send_command;
 
 const KEYS: usize = 600;
@@ -61,6 +62,10 @@ fn keys_share_frames_with_up_to_two_nodes_down() {
     for up in [6, 5, 4] {
         run(async {
             let (mut sim, client) = form_cluster(Sim::new(531, 6, &[])).await;
+            if up == 4 {
+                // Some keys are left with one owner, and need fallback replicas.
+                let_merge(&sim, 0).await;
+            }
             for host in up..6 {
                 sim.crash(host, Crash::DropAll).await;
             }

@@ -14,7 +14,7 @@ use kvasir_tests::sim::run;
 use serde_json::{Value, json};
 
 use crate::backup::ClientFactory;
-use crate::database::{Database, sleep_secs};
+use crate::database::{Database, let_merge, sleep_secs};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const CONTEXT: &str = "x-kvasir-context";
@@ -168,6 +168,7 @@ fn restore_accepts_keys_beyond_client_limits() {
     run(async {
         let source = cluster(3, 5, &[]).await;
         count_views(&source).await;
+        let_merge(&source, 0).await;
         source.split(&[0, 1]);
         sleep_secs(15).await;
         let (large, member) = ("v".repeat(1_000_000), "m".repeat(1_000));

@@ -18,7 +18,7 @@ use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
 use crate::bucket_modes::owners_and_others;
-use crate::database::{Database, reply_text, sleep_secs};
+use crate::database::{Database, let_merge, reply_text, sleep_secs};
 use crate::large_collections::{fill, total};
 use crate::latency::delay_all_links;
 use crate::redis_lists::{assert_replies, cluster};
@@ -206,6 +206,10 @@ fn flush_outlasts_a_stuck_pop_or_fails() {
             let mut failures = 0;
             for moment in moments().take(6) {
                 let mut db = cluster(7, &[]).await;
+                if down > 0 {
+                    // Only a sloppy quorum can still list the keys.
+                    let_merge(&db, 0).await;
+                }
                 let (owners, others) = owners_and_others(&db, "redis-0").await;
                 let (host, flusher) = (others[0], others[1]);
                 for other in &others[2..2 + down] {

@@ -9,7 +9,7 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::{NetworkConditions, run};
 use serde_json::json;
 
-use crate::database::{Database, MANY_KEYS, sleep_secs};
+use crate::database::{Database, MANY_KEYS, let_merge, sleep_secs};
 
 const CLEAR: &str = "/v1/buckets/redis-0/clear";
 
@@ -33,7 +33,7 @@ fn clear_frees_space_and_stale_replica_resurrects_nothing() {
                 db.http(
                     0,
                     Method::PUT,
-                    &format!("/v1/kv/redis-0/k{key}?w=3"),
+                    &format!("/v1/kv/redis-0/k{key}?w=3&sloppy=true"),
                     "on a fallback replica"
                 )
                 .await
@@ -98,6 +98,7 @@ fn coordinator_that_missed_clear_retries() {
     let read = |planted, atomic: &str| {
         run(async {
             let db = filled_cluster(3, &[], planted).await;
+            let_merge(&db, 0).await;
             db.json(0, Method::PUT, "/v1/buckets/redis-0", &format!(r#"{{"atomic":"{atomic}"}}"#))
                 .await;
             sleep_secs(3).await;
@@ -125,6 +126,7 @@ fn clear_keeps_later_sloppy_writes_of_minority() {
     let kept = |planted| {
         run(async {
             let db = filled_cluster(5, &[], planted).await;
+            let_merge(&db, 0).await;
             db.split(&[3, 4]);
             sleep_secs(20).await;
             let mut step = db.json(0, Method::POST, CLEAR, "").await;

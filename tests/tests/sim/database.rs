@@ -35,6 +35,16 @@ pub async fn sleep_secs(seconds: u64) {
     tokio::time::sleep(Duration::from_secs(seconds)).await;
 }
 
+/// Gives a database local levels, at which its quorums are sloppy and its commands merge. In one data
+/// center, they need as many replicas as the default levels.
+pub async fn let_merge(sim: &Sim, database: u8) {
+    let mut request = HttpRequest::new(Method::PUT, format!("/v1/buckets/redis-{database}"));
+    request.body = r#"{"r": "local_quorum", "w": "local_quorum"}"#.into();
+    let response = sim.client(TIMEOUT).send(&sim.servers()[0], request).await.expect("a response");
+    assert_eq!(response.status, 200, "{}", response.text());
+    sleep_secs(3).await;
+}
+
 /// Formats a reply on one line, as redis-cli would. An error begins with `-`.
 pub fn reply_text(reply: &Reply) -> String {
     match reply {

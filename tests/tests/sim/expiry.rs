@@ -10,7 +10,7 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::{NetworkConditions, run};
 use tokio::time::{Instant, sleep};
 
-use crate::database::{Database, sleep_secs};
+use crate::database::{Database, let_merge, sleep_secs};
 
 const FAST_RECLAIM: &[&str] = &[
     "reclaim.generation=1s",
@@ -74,6 +74,7 @@ fn ttl_extended_on_other_replicas_keeps_its_value() {
             // Repair is off, so each write stays on the quorum that acknowledged it.
             let mut db =
                 Database::new(5, (3, 3), &settings, planted.with_anti_entropy_only()).await;
+            let_merge(&db, 0).await;
             db.crash(2, Crash::DropAll).await;
             assert_eq!(db.command(1, "SET key value EX 30").await, "OK");
             db.start(2);
@@ -103,7 +104,7 @@ const REUSES: [(&str, &str, &str, &str); 5] = [
 
 /// Writes expired keys again just after node 2 has begun to erase them. If `crashes`, node 2
 /// crashes at that point and loses those erasures. Returns the keys whose final value is wrong.
-fn reuse_during_reclaim(atomic: &str, crashes: bool, planted: Planted) -> Vec<String> {
+fn reuse_during_reclaim((w, atomic): (&str, &str), crashes: bool, planted: Planted) -> Vec<String> {
     async fn send(db: &Database, host: usize, key: usize, commands: &str) -> String {
         let commands = commands.replace('#', &key.to_string());
         db.pipeline(host, &Vec::from_iter(commands.split("; ").map(String::from))).await.concat()
@@ -111,7 +112,7 @@ fn reuse_during_reclaim(atomic: &str, crashes: bool, planted: Planted) -> Vec<St
     let keys = || (0..60).map(|key| (key, REUSES[key % REUSES.len()]));
     run(async {
         let mut db = Database::new(6, (3, 3), FAST_RECLAIM, planted).await;
-        let settings = format!(r#"{{"mode": "redis", "atomic": "{atomic}"}}"#);
+        let settings = format!(r#"{{"mode": "redis", "w": "{w}", "atomic": "{atomic}"}}"#);
         db.json(0, Method::PUT, "/v1/buckets/redis-0", &settings).await;
         for (key, (first, ..)) in keys() {
             send(&db, 0, key, &format!("{first}; PEXPIRE k# 2000")).await;
@@ -149,12 +150,14 @@ fn reuse_during_reclaim(atomic: &str, crashes: bool, planted: Planted) -> Vec<St
 
 #[test]
 fn expired_key_that_is_reused_while_it_is_erased_holds_only_the_new_write() {
-    for atomic in ["off", "conditional", "all"] {
+    let merging = ("local_quorum", "conditional");
+    for settings in [("local_quorum", "off"), merging, ("quorum", "conditional"), ("quorum", "all")]
+    {
         for crashes in [false, true] {
-            let mismatches = reuse_during_reclaim(atomic, crashes, Planted::default());
-            assert_eq!(mismatches, [""; 0], "atomic={atomic}, crashes={crashes}");
+            let mismatches = reuse_during_reclaim(settings, crashes, Planted::default());
+            assert_eq!(mismatches, [""; 0], "{settings:?}, crashes={crashes}");
         }
     }
     let planted = Planted::bug(Bug::NoTimeline);
-    assert_ne!(reuse_during_reclaim("conditional", true, planted), [""; 0]);
+    assert_ne!(reuse_during_reclaim(merging, true, planted), [""; 0]);
 }

@@ -10,7 +10,7 @@ use kvasir_storage::{OpenError, meta};
 use kvasir_tests::sim::{Sim, run};
 use serde_json::{Value, json};
 
-const HOLD: &str = "node.feature_level_max=8";
+const HOLD: &str = "node.feature_level_max=9";
 const RELEASE: &str = "node.feature_level_max=null";
 const DOCUMENT: &str = "/v1/cluster/document";
 
@@ -24,12 +24,12 @@ async fn assert_level(sim: &Sim, hosts: std::ops::Range<usize>, level: u8, block
     tokio::time::sleep(Duration::from_secs(30)).await;
     for host in hosts {
         let status = call(sim, host, Method::GET, "/v1/status", None).await;
-        let expected = json!({"current": level, "supported": 9, "heldBackBy": blockers});
+        let expected = json!({"current": level, "supported": 10, "heldBackBy": blockers});
         assert_eq!(status["featureLevel"], expected);
         assert_eq!(sim.metric(host, "kvasir_ring_feature_level").await, f64::from(level));
-        // This is how a node of level 8 opens its volume.
-        match meta::load(sim.disk(host), Path::new("data/member")) {
-            Ok(Some(_)) => assert_eq!(level, 8),
+        // This is how a node of level 9 opens its volume.
+        match meta::load_versioned(sim.disk(host), Path::new("data/member"), 9) {
+            Ok(Some(_)) => assert_eq!(level, 9),
             Err(OpenError::NewerVersion { found, .. }) => assert_eq!(found, u32::from(level)),
             other => panic!("{other:?}"),
         }
@@ -46,20 +46,20 @@ fn level_waits_for_members_that_are_unheard_of_held_or_cut_off() {
         }
         sim.set(RELEASE);
         (0..2).for_each(|host| sim.start(host));
-        assert_level(&sim, 0..2, 8, json!([{"node": last, "why": "unconfirmed"}])).await;
+        assert_level(&sim, 0..2, 9, json!([{"node": last, "why": "unconfirmed"}])).await;
 
         sim.set(HOLD);
         sim.start(2);
-        assert_level(&sim, 0..3, 8, json!([{"node": last, "why": "held"}])).await;
+        assert_level(&sim, 0..3, 9, json!([{"node": last, "why": "held"}])).await;
 
         sim.crash(2, Crash::DropAll).await;
         sim.isolate(2);
         sim.set(RELEASE);
         sim.start(2);
-        assert_level(&sim, 0..2, 8, json!([{"node": last, "why": "unconfirmed"}])).await;
+        assert_level(&sim, 0..2, 9, json!([{"node": last, "why": "unconfirmed"}])).await;
 
         sim.heal();
-        assert_level(&sim, 0..3, 9, json!([])).await;
+        assert_level(&sim, 0..3, 10, json!([])).await;
     });
 }
 
@@ -71,14 +71,14 @@ fn new_cluster_starts_at_the_latest_level_and_a_late_hold_does_not_lower_it() {
         sim.set(HOLD);
         sim.start(0);
         sim.wait_until_ready(0).await;
-        assert_level(&sim, 0..3, 9, json!([])).await;
+        assert_level(&sim, 0..3, 10, json!([])).await;
         assert_eq!(sim.metric(0, "kvasir_ring_epoch").await, 1.0);
     });
 }
 
 #[test]
 fn edited_document_cannot_change_the_level_and_need_not_name_it() {
-    for (setting, level, other) in [(HOLD, 8, 9), (RELEASE, 9, 8)] {
+    for (setting, level, other) in [(HOLD, 9, 10), (RELEASE, 10, 9)] {
         run(async {
             let sim = Sim::formed(3, 3, 3, &[setting]).await;
             let newest = call(&sim, 0, Method::GET, DOCUMENT, None).await;

@@ -11,7 +11,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
-use crate::database::{Database, sleep_secs};
+use crate::database::{Database, let_merge, sleep_secs};
 use crate::redis_lists::{assert_replies, cluster};
 
 const FAST_RECLAIM: &[&str] = &["reclaim.generation=1s", "reclaim.min_age=4s", "reclaim.pause=1s"];
@@ -38,6 +38,7 @@ async fn entries(database: &Database, key: &str) -> (usize, usize) {
 /// Returns three nodes that have each changed a counter and a hash in two boots, which have ended.
 async fn incremented_in_six_boots(settings: &[&str]) -> Database {
     let mut database = cluster(3, &[FAST_RECLAIM, settings].concat()).await;
+    let_merge(&database, 0).await;
     for host in (0..3).chain(0..3) {
         database.command(host, "INCRBY counter 10").await;
         database.command(host, "DECR counter").await;
@@ -137,6 +138,7 @@ fn scores_stay_exact_while_folds_meet_writes_and_faults() {
         println!("seed {seed}");
         run(async {
             let mut database = Database::new(seed, (4, 4), FAST_RECLAIM, Planted::default()).await;
+            let_merge(&database, 0).await;
             let mut board = Board { scores: BTreeMap::new(), rng: SmallRng::seed_from_u64(seed) };
             let (all, mut saw_fold) = ([0, 1, 2, 3], false);
             for round in 0..12 {

@@ -10,7 +10,7 @@ use kvasir::planted::Planted;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::{NetworkConditions, run};
 
-use crate::database::{Database, sleep_secs};
+use crate::database::{Database, let_merge, sleep_secs};
 
 const ELEMENTS: usize = 4_000;
 const WHOLE: &str = "kvasir_collection_whole_transfers_total";
@@ -158,6 +158,7 @@ fn pipeline_over_more_keys_than_the_cache_holds_is_served() {
 fn increments_count_towards_the_limit() {
     run(async {
         let database = cluster(3, &["redis.collection_max_bytes=8KiB"]).await;
+        let_merge(&database, 0).await;
         for host in 0..3 {
             database.for_each_number(host, 150, "ZINCRBY z 1 m#").await;
         }

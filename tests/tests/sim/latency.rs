@@ -8,7 +8,7 @@ use kvasir::planted::{Bug, Planted};
 use kvasir_tests::sim::run;
 use tokio::time::{Instant, sleep};
 
-use crate::database::{Database, sleep_secs};
+use crate::database::{Database, let_merge, sleep_secs};
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 const SILENT_PEERS: &str = "kvasir_coordinator_silent_peers_total";
@@ -32,17 +32,20 @@ async fn timed(db: &Database, host: usize, command: &str) -> (String, Duration) 
 fn commands_on_quiet_keys_take_the_documented_round_trips() {
     run(async {
         // A node that does not own the key needs one more.
-        for (hosts, forwarding) in [(3, 0), (6, 1)] {
+        for (hosts, forwarding, modifying) in [(3, 0, 3), (6, 1, 3), (3, 0, 2), (6, 1, 2)] {
             let db = cluster(hosts, Planted::default()).await;
+            if modifying == 2 {
+                let_merge(&db, 0).await;
+            }
             delay_all_links(&db, hosts, ROUND_TRIP);
             for (command, reply, expected) in [
                 ("SET string# v", "OK", 1),
                 ("GET string#", "v", 1),
-                ("INCR counter#", "1", 2),
-                ("INCR counter#", "2", 2),
-                ("HSET hash# field v", "1", 2),
-                ("EXPIRE hash# 100", "1", 2),
-                ("DEL string#", "1", 2),
+                ("INCR counter#", "1", modifying),
+                ("INCR counter#", "2", modifying),
+                ("HSET hash# field v", "1", modifying),
+                ("EXPIRE hash# 100", "1", modifying),
+                ("DEL string#", "1", modifying),
                 ("SET lock# a NX", "OK", 3),
                 ("SET lock# b NX", "", 1),
             ] {

@@ -26,6 +26,7 @@ mod deadlines;
 mod diagnosis;
 mod disks;
 mod documents;
+mod exact_databases;
 mod expiry;
 mod feature_level;
 mod fences;

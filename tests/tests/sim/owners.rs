@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
+use crate::database::let_merge;
 use crate::redis::send_command;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -107,6 +108,7 @@ fn read_responses_count_participating_owners() {
         // Use the Redis database before the split, because its first use needs a majority to
         // declare it.
         send_command(&sim.redis_client(10 * SECOND), host, "SET k v").await;
+        let_merge(&sim, 0).await;
 
         split(&sim, &owners, &others);
         sleep(20 * SECOND).await;
@@ -231,6 +233,7 @@ fn watch_reports_removals_after_context_is_pruned() {
         let mut sim = Sim::new(6, 3, &["reclaim.generation=1s", "reclaim.pause=1s"]);
         sim.redis = true;
         sim.form(3).await;
+        let_merge(&sim, 0).await;
         let (hash, path) = ("/v1/kv/redis-0/h", "/v1/kv/b/k?w=all&ttl=10m");
         // Each boot of a node adds a row to the causal contexts of the keys that it writes.
         for start in 0..12 {

@@ -13,7 +13,7 @@ use kvasir_tests::sim::{Sim, run};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::database::{Database, MANY_KEYS, sleep_secs};
+use crate::database::{Database, MANY_KEYS, let_merge, sleep_secs};
 
 async fn cluster(hosts: usize, settings: &[&str]) -> Database {
     Database::new(1, (hosts, hosts), settings, Planted::default()).await
@@ -56,7 +56,7 @@ fn new_cluster_has_documented_defaults() {
         for (bucket, mode) in [("default", "siblings"), ("redis-0", "redis")] {
             let found = db.json(0, Method::GET, &format!("/v1/buckets/{bucket}"), "").await;
             let expected = json!({
-                "r": "quorum", "w": "quorum", "sloppy": true, "durability": "group",
+                "r": "quorum", "w": "quorum", "sloppy": mode != "redis", "durability": "group",
                 "mode": mode, "atomic": "conditional",
             });
             for (name, value) in expected.as_object().expect("settings") {
@@ -102,6 +102,7 @@ fn all_operations_work_immediately_after_owner_crash() {
 fn minority_with_fallback_serves_all_but_atomic_operations() {
     run(async {
         let db = cluster(5, &[]).await;
+        let_merge(&db, 0).await;
         let (owners, others) = split_by_ownership(&db, "key").await;
         let (minority, majority) = (owners[0], owners[1]);
         db.split(&[minority, others[0]]);
@@ -146,6 +147,7 @@ fn atomic_write_beats_older_fallback_delete() {
     for (min_age, seconds) in [("reclaim.min_age=1h", 11), ("reclaim.min_age=4s", 3)] {
         run(async {
             let db = cluster(5, &[min_age]).await;
+            let_merge(&db, 0).await;
             let (owners, others) = split_by_ownership(&db, "lock").await;
             db.split(&others);
             sleep_secs(15).await;

@@ -59,7 +59,7 @@ fn values_returned_twice(planted: Planted) -> Vec<bool> {
         (sim.redis, sim.planted) = (true, planted);
         sim.form(3).await;
         // Turn atomic operations off, because they would serialize `EXPIRE` and `GETSET`.
-        configure(&sim, r#"{"atomic": "off"}"#).await;
+        configure(&sim, r#"{"w": "local_quorum", "atomic": "off"}"#).await;
         let [setter, expirer, taker] = [(); 3].map(|()| sim.redis_client(Duration::from_secs(30)));
         send_command(&setter, 0, "SET key -").await;
         sim.network_faults.set(NetworkConditions { delay_ms: 30, ..NetworkConditions::default() });

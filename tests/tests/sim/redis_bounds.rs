@@ -8,6 +8,7 @@ use kvasir_tests::load::RedisClient;
 use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{Sim, run};
 
+use crate::database::let_merge;
 use crate::redis::{configure, send_command};
 
 const HOSTS: usize = 5;
@@ -44,7 +45,7 @@ fn value_limit_applies_to_what_append_and_setrange_produce() {
     for atomic in ["conditional", "off"] {
         run(async {
             let (sim, client) = cluster(&["redis.value_max_bytes=1KiB"]).await;
-            configure(&sim, format!(r#"{{"atomic": "{atomic}"}}"#)).await;
+            configure(&sim, format!(r#"{{"w": "local_quorum", "atomic": "{atomic}"}}"#)).await;
             let append = format!("APPEND k {}", "v".repeat(600));
             assert_eq!(send_command(&client, 0, &append).await, Reply::Number(600));
             let script = "EVAL return(redis.call('SETRANGE',KEYS[1],1024,'x')) 1 k";
@@ -119,7 +120,8 @@ fn reply_limit_of_an_atomic_transaction_stores_nothing() {
 #[test]
 fn reply_limit_fails_only_the_later_reads_of_a_large_set() {
     run(async {
-        let (_sim, client) = cluster(&[]).await;
+        let (sim, client) = cluster(&[]).await;
+        let_merge(&sim, 0).await;
         let members: String = (0..20_000).map(|member| format!(" {member}")).collect();
         send_command(&client, 0, &format!("SADD s{members}")).await;
         let lines = [&["SADD s new"][..], &["SINTERCARD 1 s"; 150]].concat();

@@ -3,7 +3,7 @@
 use hyper::Method;
 use kvasir_tests::sim::run;
 
-use crate::database::{Database, reply_text, sleep_secs};
+use crate::database::{Database, let_merge, reply_text, sleep_secs};
 use crate::redis::send_command;
 use crate::redis_order::cluster;
 
@@ -56,6 +56,7 @@ fn flush_that_deleted_keys_never_returns_tryagain() {
 fn listing_in_a_minority_fails_instead_of_leaving_keys_out() {
     run(async {
         let database = cluster(5).await;
+        let_merge(&database, 0).await;
         database.for_each_number(0, 200, "SET key# 1").await;
         let owns = async |host| database.replica(host, "redis-0", "key0").await.unwrap().owner;
         let mut side = Vec::new();

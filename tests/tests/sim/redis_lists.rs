@@ -76,7 +76,14 @@ fn list_writes_are_refused_without_atomic_operations() {
     run(async {
         let database = cluster(3, &[]).await;
         assert_replies(&database, &[0], &[("RPUSH l a", "1")]).await;
-        database.json(0, Method::PUT, "/v1/buckets/redis-0", r#"{"atomic": "off"}"#).await;
+        database
+            .json(
+                0,
+                Method::PUT,
+                "/v1/buckets/redis-0",
+                r#"{"w": "local_quorum", "atomic": "off"}"#,
+            )
+            .await;
         assert!(database.command(0, "RPOP l").await.contains("need atomic operations"));
         assert_replies(&database, &[0], &[("LRANGE l 0 -1", "a"), ("DEL l", "1")]).await;
     });

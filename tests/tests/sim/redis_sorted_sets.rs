@@ -2,13 +2,14 @@
 
 use kvasir_tests::sim::run;
 
-use crate::database::sleep_secs;
+use crate::database::{let_merge, sleep_secs};
 use crate::redis_lists::{assert_replies, cluster};
 
 #[test]
 fn sorted_set_merges_the_writes_of_both_sides() {
     run(async {
         let database = cluster(6, &[]).await;
+        let_merge(&database, 0).await;
         let (left, right) = ([0, 1, 2], [3, 4, 5]);
         // With three owners on one side, the other would not see the key, so try several keys.
         let keys = Vec::from_iter((0..8).map(|number| format!("z{number}")));

@@ -30,7 +30,7 @@ async fn with_earlier_value(seed: u64, sloppy: bool) -> (Sim, RedisClient) {
     sim.form_with_spares(3, Some(0)).await;
     sleep(Duration::from_secs(3)).await;
     let mut declare = HttpRequest::new(Method::PUT, "/v1/buckets/redis-0");
-    declare.body = format!(r#"{{"sloppy":{sloppy}}}"#).into();
+    declare.body = if sloppy { r#"{"w":"local_quorum"}"# } else { "{}" }.into();
     assert_eq!(sim.client(TIMEOUT).send("n0:8098", declare).await.expect("a response").status, 200);
     sleep(Duration::from_secs(3)).await;
     for host in [1, 2] {

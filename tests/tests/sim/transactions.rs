@@ -8,7 +8,7 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::run;
 use tokio::time::{sleep, timeout};
 
-use crate::database::{Database, sleep_secs};
+use crate::database::{Database, let_merge, sleep_secs};
 use crate::late_requests::with_forwarded_key;
 use crate::redis_order::cluster;
 
@@ -138,6 +138,7 @@ fn forwarded_transaction_reads_back_its_ttl_at_both_feature_levels() {
 fn only_transactions_that_replace_what_they_read_need_a_majority() {
     run(async {
         let (database, key) = with_forwarded_key(&[]).await;
+        let_merge(&database, 0).await;
         database.split(&[0, 1]);
         sleep_secs(30).await;
         for (commands, is_atomic) in [

@@ -15,6 +15,7 @@ const TOP_LEVEL: &[&str] = &[
     "README.md",
     "README.ko.md",
     "LICENSE",
+    "CHANGELOG.md",
     "SECURITY.md",
 ];
 

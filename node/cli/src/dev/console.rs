@@ -77,7 +77,7 @@ pub const HELP: &str = "  kill N              kill node N (SIGKILL)
   add                 add a node and move its share of the data to it
   remove N            move node N's data to the others, then remove and stop it
   lesson siblings     create and resolve a write conflict across a partition
-  lesson counters     increment a counter on both sides of a partition; needs four nodes
+  lesson counters     increment a counter on both sides of a partition
   lesson lock         race for a lock, and see a minority refuse it
   lesson datacenter   lose a data center, and see what goes on; needs --datacenters 2 or more
   status              show the nodes and data safety

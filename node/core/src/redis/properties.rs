@@ -43,7 +43,8 @@ pub enum Effect {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Consistency {
-    /// Uses the bucket's levels, and merges with concurrent commands.
+    /// Can merge with concurrent commands, as it does in a database at local levels. Elsewhere, a
+    /// write that depends on the key's value is atomic all the same.
     Merging,
     /// A merge could lose or repeat the effect, so it is atomic where the bucket allows that. A
     /// read needs a majority of the owners.
@@ -169,6 +170,14 @@ impl KeyCommand {
 
     pub fn requires_atomic(&self) -> bool {
         self.properties().consistency == Atomic
+    }
+
+    /// Whether the command stores a new value or element, which a full disk refuses.
+    pub fn adds_data(&self) -> bool {
+        let Properties { effect, arguments, .. } = self.properties();
+        effect == Increment
+            || !matches!(arguments, Names(_))
+            || matches!(self.op, KeyOp::AddMembers(_))
     }
 
     /// Returns the most elements that the command can return from a collection of this length.

@@ -255,6 +255,7 @@ impl Document {
         found.map_or(&[], |at| &self.abandoned[at].1)
     }
 
+    /// Returns a bucket's stored settings. Requests follow [`BucketSettings::effective`].
     pub fn settings(&self, bucket: &[u8]) -> &BucketSettings {
         self.buckets.get(bucket).unwrap_or(&self.defaults)
     }

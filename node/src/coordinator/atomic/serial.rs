@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::redis::KeyCommand;
+use kvasir_core::redis::properties::Effect;
 use kvasir_core::ring::AtomicMode;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
@@ -38,17 +39,33 @@ pub(crate) fn kind(plan: &Plan, request: &KeyRequest) -> Option<BatchKind> {
     let atomic = |is_atomic: bool| {
         (is_atomic || plan.settings.atomic == AtomicMode::All).then_some(BatchKind::Atomic)
     };
+    let is_exact = plan.settings.is_exact() && !is_planted(Bug::MergeUnderLease);
     let commands = match request {
         KeyRequest::Get(_) => return None,
         KeyRequest::Put(put) => return atomic(!put.conditions.is_empty()),
-        KeyRequest::Delete(delete) => return atomic(!delete.conditions.is_empty()),
+        KeyRequest::Delete(delete) => {
+            // A plain delete would miss a field that an atomic command has just rewritten.
+            let is_as_del = is_exact && delete.w.is_none() && delete.sloppy != Some(true);
+            return atomic(is_as_del || !delete.conditions.is_empty());
+        }
         KeyRequest::Update(update) => &update.commands,
     };
     match plan.settings.atomic {
+        _ if is_exact => atomic(!only_overwrite(commands)),
         AtomicMode::Off => atomic(commands.iter().any(|command| command.requires_atomic())),
         _ => atomic(commands.iter().any(KeyCommand::is_conditional))
             .or((!plan.as_fallback && !update::are_blind(commands)).then_some(BatchKind::Merging)),
     }
+}
+
+/// Whether the commands leave a string or nothing, whatever the key held. Only a value that replaces
+/// the whole key is ordered with atomic writes.
+fn only_overwrite(commands: &[KeyCommand]) -> bool {
+    let keeps_whole = |command: &KeyCommand| {
+        !command.is_conditional()
+            && matches!(command.properties().effect, Effect::Read | Effect::Ttl | Effect::Replace)
+    };
+    update::are_blind(commands) && commands.iter().all(keeps_whole)
 }
 
 /// Queues a request, and waits for its outcome.
@@ -65,6 +82,12 @@ pub(crate) async fn run(
             required: plan.majority(),
             may_be_stored: false,
         });
+    }
+    // Refused before a proposal, the request can go to another owner, or fail with a known outcome.
+    if worker.replica.disk_reserve().is_low()
+        && request.commands().iter().any(KeyCommand::adds_data)
+    {
+        return Err(RequestError::DiskFull { may_be_stored: false });
     }
     submit(worker, plan, kind, Job::new(request.clone())).await
 }

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::placement::Placement;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{ConflictMode, Durability};
+use crate::planted::{Bug, is_planted};
 use crate::replica::Replica;
 
 #[derive(Debug, Clone)]
@@ -52,7 +53,9 @@ impl Deref for Plan {
 
 impl Plan {
     pub(crate) fn new(placement: Rc<Placement>, key: TableKey) -> Self {
-        let settings = placement.formed.ring.document().settings(key.bucket()).clone();
+        let stored = placement.formed.ring.document().settings(key.bucket());
+        let mut settings = stored.effective();
+        settings.sloppy |= stored.sloppy && is_planted(Bug::SloppyRedis);
         Self { generation: placement.view.generation, placement, key, settings, as_fallback: false }
     }
 

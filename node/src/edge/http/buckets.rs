@@ -12,7 +12,9 @@ use hyper::body::Body;
 use hyper::header::{HeaderValue, WWW_AUTHENTICATE};
 use hyper::http::request::Parts;
 use kvasir_admin_api::BucketResponse;
-use kvasir_core::ring::{BucketError, BucketName, RestoreRefused, SettingsChange};
+use kvasir_core::ring::{
+    AtomicMode, BucketError, BucketName, BucketSettings, RestoreRefused, SettingsChange,
+};
 use kvasir_core::usage::ClusterUsage;
 use serde::Serialize;
 
@@ -89,6 +91,7 @@ where
     let fixes_mode = change.mode.is_none()
         && !bucket.is_database()
         && buckets.settings(bucket.clone()).is_ok_and(|before| !before.declared);
+    let asked = (change.sloppy, change.atomic);
     let changing =
         if force { buckets.force_change(bucket, change) } else { buckets.change(bucket, change) };
     let outcome = tokio::time::timeout(timeout, changing).await;
@@ -102,7 +105,21 @@ where
             mode.trim_matches('"')
         )
     });
+    let warning = warning.or_else(|| without_effect(asked, &answer.settings));
     Ok(json(&ChangeResponse { answer, warning }))
+}
+
+/// Returns a warning if a Redis database was asked for weaker settings than it applies.
+fn without_effect(
+    (sloppy, atomic): (Option<bool>, Option<AtomicMode>),
+    settings: &BucketSettings,
+) -> Option<String> {
+    let is_weaker = sloppy == Some(true) || atomic == Some(AtomicMode::Off);
+    (is_weaker && settings.is_exact()).then(|| {
+        "a Redis database stays strict and atomic; sloppy=true and atomic=off apply only while its \
+         w is local_quorum or local_one"
+            .to_owned()
+    })
 }
 
 #[derive(Serialize)]

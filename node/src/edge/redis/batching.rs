@@ -1,8 +1,9 @@
 //! Groups the concurrent Redis commands of a worker's clients by key.
 //!
 //! The commands on one key are applied in order as one write, whichever client sent them, so a hot
-//! key costs one quorum request per batch. Atomic commands are not merged with those of other
-//! clients, whose plain commands would then also need a Paxos majority.
+//! key costs one quorum request per batch. A client that only reads stays apart from those that
+//! write, and so do conditional commands and the reads beside a write: a Paxos round is slower than
+//! a read, and limits the size of its results.
 //!
 //! A *step* is a command's operation on one key. A *wave* is a group of one client's steps that may
 //! run concurrently (`order.rs`). A client submits one wave at a time, and continues as soon as its
@@ -59,9 +60,25 @@ struct Batch {
     keys: Vec<(Bytes, InlineVec<KeyCommand>)>,
     /// The origin of each operation, parallel to `keys`.
     origins: Vec<InlineVec<StepOrigin>>,
-    /// Index into `keys` and `origins`, by key and, for atomic commands, by client.
-    key_index: HashMap<(Bytes, Option<usize>), usize>,
+    /// Index into `keys` and `origins`.
+    key_index: HashMap<(Bytes, Group), usize>,
     clients: Vec<WaitingClient>,
+}
+
+/// The steps on a key that form one request.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Group {
+    Readers,
+    Writers,
+    Client(usize),
+}
+
+/// Which other clients' steps those of a wave may join.
+#[derive(Clone, Copy)]
+pub(super) struct Sharing<'a> {
+    pub writes: bool,
+    /// The keys on which they join none.
+    pub own_keys: &'a HashSet<Bytes>,
 }
 
 /// Identifies a step by the indices of its client, its command, and its position in that command.
@@ -117,12 +134,11 @@ impl CommandBatcher {
         Rc::new(Self { coordinator, gate, stats, batcher: Rc::default() })
     }
 
-    /// Runs a wave. `atomic_keys` are the keys on which this client's commands are atomic. Returns
-    /// `None` if the batch's task ended early.
+    /// Runs a wave. Returns `None` if the batch's task ended early.
     pub(super) async fn run(
         self: &Rc<Self>,
         bucket: &Bytes,
-        (wave, atomic_keys): (impl ExactSizeIterator<Item = KeyStep>, &HashSet<Bytes>),
+        (wave, sharing): (impl ExactSizeIterator<Item = KeyStep>, Sharing<'_>),
         results: PipelineResults,
         since: Instant,
         timeout: Duration,
@@ -138,7 +154,7 @@ impl CommandBatcher {
                 deadline: since + timeout,
                 batch: Batch::default(),
             },
-            |pending, wave| pending.batch.add(wave, atomic_keys, waiting),
+            |pending, wave| pending.batch.add(wave, sharing, waiting),
         );
         let FinishedWave { mut results, last, waits, began } = done.await.ok()?;
         waits::inherit(&waits, began, since);
@@ -181,7 +197,7 @@ impl Batch {
     fn add(
         &mut self,
         wave: impl ExactSizeIterator<Item = KeyStep>,
-        atomic_keys: &HashSet<Bytes>,
+        Sharing { writes, own_keys }: Sharing<'_>,
         waiting: (PipelineResults, oneshot::Sender<FinishedWave>),
     ) {
         let (client, mut pending_keys) = (self.clients.len(), 0);
@@ -193,13 +209,16 @@ impl Batch {
             self.key_index.reserve(more);
         }
         for KeyStep { key, step, origin: (command, step_index), .. } in wave {
-            let atomic_client = atomic_keys.contains(&key).then_some(client);
-            let index =
-                *self.key_index.entry((key, atomic_client)).or_insert_with_key(|(key, _)| {
-                    self.keys.push((key.clone(), InlineVec::new()));
-                    self.origins.push(InlineVec::new());
-                    self.keys.len() - 1
-                });
+            let group = match writes {
+                _ if own_keys.contains(&key) => Group::Client(client),
+                true => Group::Writers,
+                false => Group::Readers,
+            };
+            let index = *self.key_index.entry((key, group)).or_insert_with_key(|(key, _)| {
+                self.keys.push((key.clone(), InlineVec::new()));
+                self.origins.push(InlineVec::new());
+                self.keys.len() - 1
+            });
             let (steps, origins) = (&mut self.keys[index].1, &mut self.origins[index]);
             pending_keys += usize::from(origins.last().is_none_or(|last| last.client != client));
             steps.push(step);
@@ -409,7 +428,11 @@ mod tests {
             &reply_bytes,
         );
         let ((reply, mut done), mut batch) = (oneshot::channel(), Batch::default());
-        batch.add(steps.into_iter(), &HashSet::new(), (results, reply));
+        batch.add(
+            steps.into_iter(),
+            Sharing { writes: true, own_keys: &HashSet::new() },
+            (results, reply),
+        );
         for ((_, steps), origins) in batch.keys.iter().zip(&batch.origins) {
             let outcome = outcome_of(&steps[0]).map(|result| [result].into());
             complete_key(

@@ -7,12 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::redis::OpResult;
+use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
 use kvasir_core::ring::{BucketName, DATABASES, Mode, SettingsChange};
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::batching::{CommandBatcher, PipelineResults};
+use super::batching::{CommandBatcher, PipelineResults, Sharing};
 use super::codec::RedisReply;
 use super::command::CommandPlan;
 use super::failure::CommandFailure;
@@ -216,8 +216,8 @@ impl RedisPort {
         mut results: PipelineResults,
     ) -> Option<PipelineResults> {
         let bucket = &bucket(database);
-        let (atomic_keys, waves) =
-            (self.atomic_keys(bucket, &steps), order::waves(&mut steps, submission));
+        let (own_keys, waves) =
+            (self.own_keys(bucket, &steps), order::waves(&mut steps, submission));
         let mut steps = steps.into_iter();
         for (wave_index, length) in waves.into_iter().enumerate() {
             let may_continue = match results.timeouts {
@@ -240,8 +240,8 @@ impl RedisPort {
                 });
                 continue;
             }
-            results =
-                self.batcher.run(bucket, (wave, &atomic_keys), results, now, self.timeout).await?;
+            let sharing = Sharing { writes, own_keys: &own_keys };
+            results = self.batcher.run(bucket, (wave, sharing), results, now, self.timeout).await?;
             results.timeouts += usize::from(results.timed_out);
         }
         Some(results)
@@ -289,10 +289,13 @@ impl RedisPort {
         (completed, op_results)
     }
 
-    /// Returns the keys on which these commands are atomic.
-    fn atomic_keys(&self, bucket: &[u8], steps: &[KeyStep]) -> HashSet<Bytes> {
-        let conditional = steps.iter().filter(|step| step.step.is_conditional());
-        let mut keys = conditional.map(|step| step.key.clone()).peekable();
+    /// Returns the keys on which these commands share no request with those of other clients.
+    fn own_keys(&self, bucket: &[u8], steps: &[KeyStep]) -> HashSet<Bytes> {
+        let is_plain = |step: &KeyCommand| step.is_read_only() || matches!(step.op, KeyOp::Set(..));
+        let modifies = !steps.iter().all(|step| is_plain(&step.step));
+        let is_own = |step: &KeyCommand| step.is_conditional() || (modifies && step.returns_data());
+        let mut keys =
+            steps.iter().filter(|step| is_own(&step.step)).map(|step| step.key.clone()).peekable();
         match keys.peek().is_some() && !self.buckets.atomic(bucket).is_off() {
             true => keys.collect(),
             false => HashSet::new(),

@@ -1,4 +1,4 @@
-//! Atomic operations stay off in a cluster that 0.6 formed. Once turned on, they work on its data.
+//! Atomic operations work on the data of an old version, also if it had them off, as 0.6 did.
 
 use bytes::Bytes;
 use futures_util::future::join_all;
@@ -43,19 +43,9 @@ pub async fn fill(cluster: &Cluster) {
     assert_eq!(send_command(cluster, 0, &["SETNX", "lock", "old"]).await, Reply::Number(1));
 }
 
-/// Turns atomic operations on. Runs when all nodes are new.
-pub async fn turn_on(cluster: &Cluster) {
-    let refused = send_command(cluster, 0, SCRIPT).await;
-    assert!(
-        matches!(&refused, Reply::Error(error) if error.contains("--atomic conditional")),
-        "{refused:?}"
-    );
-    declare_bucket(cluster, BUCKET, &json!({ "atomic": "conditional" })).await;
-    assert_eq!(send_command(cluster, 1, &["GETDEL", "lock"]).await, Reply::Bytes("old".into()));
-}
-
 /// Asserts that scripts atomically increment the counter that the old version stored.
 pub async fn assert_works(cluster: &Cluster) {
+    assert_eq!(send_command(cluster, 1, &["GETDEL", "lock"]).await, Reply::Bytes("old".into()));
     let nodes = cluster.nodes.len();
     let counts = join_all((0..nodes).map(|node| send_command(cluster, node, SCRIPT))).await;
     assert!(

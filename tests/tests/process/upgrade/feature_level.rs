@@ -51,20 +51,9 @@ fn printed_status(cluster: &Cluster) -> String {
     String::from_utf8(status.stdout).expect("text")
 }
 
-async fn assert_shape_is_fixed(cluster: &Cluster) {
-    for (path, body) in [
-        ("/v1/operations", json!({"id": "a", "kind": "replicas", "replication": {"dc1": 2}})),
-        ("/v1/operations", json!({"id": "b", "kind": "update"})),
-        ("/v1/cluster/recover", json!({})),
-    ] {
-        let (_, refusal) = cluster.json(0, Method::POST, path, Some(body)).await;
-        assert_eq!(refusal["code"], "feature_level_too_low", "{refusal}");
-    }
-}
-
 /// Adds to a key of each type, and checks that it then has `count` writes.
 async fn write_all_types(cluster: &Cluster, node: usize, count: i64) {
-    // So long that the collections would be large at the next level.
+    // So long that the collections are large.
     let member = count.to_string().repeat(5_000);
     for (write, read) in [
         ("APPEND string x", "STRLEN string"),
@@ -81,7 +70,7 @@ async fn write_all_types(cluster: &Cluster, node: usize, count: i64) {
         let found = send_command(cluster, node, &Vec::from_iter(read.split(' '))).await;
         assert_eq!(found, Reply::Number(count), "{read} on node {node}");
     }
-    assert_eq!(replace_lock(cluster, node, count == 1).await, None, "old nodes keep no fences");
+    assert!(replace_lock(cluster, node, count == 1).await.is_some());
 }
 
 /// Makes a conditional write, and returns its fencing number.
@@ -159,16 +148,15 @@ fn member_that_nobody_has_heard_from_returns_on_the_old_version() {
         }
         cluster.wait_until_ready(0).await;
         cluster.wait_until_ready(1).await;
-        wait_for(&cluster, 8, &["unconfirmed"]).await;
+        wait_for(&cluster, 9, &["unconfirmed"]).await;
         write_all_types(&cluster, 1, 2).await;
 
         cluster.restart(2).await;
         wait_until_safe(&cluster).await;
         write_all_types(&cluster, 2, 3).await;
-        wait_for(&cluster, 8, &["olderVersion"]).await;
-        assert_shape_is_fixed(&cluster).await;
+        wait_for(&cluster, 9, &["olderVersion"]).await;
         let status = printed_status(&cluster);
-        let expected = format!("level 9 is held back by\n    an older version on {}", &last[..8]);
+        let expected = format!("level 10 is held back by\n    an older version on {}", &last[..8]);
         assert!(status.contains(&expected), "{status}");
     });
 }
@@ -180,13 +168,13 @@ fn upgrade_with_a_held_level_takes_writes_and_rolls_back() {
         let mut cluster = old_cluster((3, 3)).await;
         atomic::fill(&cluster).await;
         for node in &mut cluster.nodes {
-            node.env_vars.push(("KVASIR_FEATURE_LEVEL_MAX".into(), "8".into()));
+            node.env_vars.push(("KVASIR_FEATURE_LEVEL_MAX".into(), "9".into()));
         }
         for (count, node) in (1..).zip([0, 1, 2, 0, 1, 2]) {
             switch(&mut cluster, node, count > 3).await;
             wait_until_safe(&cluster).await;
             if count == 3 {
-                wait_for(&cluster, 8, &["held"; 3]).await;
+                wait_for(&cluster, 9, &["held"; 3]).await;
                 super::declare_bucket(&cluster, "declared-by-new-nodes", &json!({"w": "all"}))
                     .await;
             }
@@ -205,7 +193,7 @@ fn old_nodes_are_refused_once_the_level_has_risen() {
         for node in 0..3 {
             switch(&mut cluster, node, false).await;
         }
-        wait_for(&cluster, 9, &[]).await;
+        wait_for(&cluster, 10, &[]).await;
         assert!(replace_lock(&cluster, 0, true).await.is_some());
         let (_, plan) = cluster.json(0, Method::POST, "/v1/operations?dryRun", Some(join)).await;
         assert_eq!(plan["rule"], "member_too_old", "{plan}");
@@ -233,7 +221,7 @@ fn old_node_on_a_snapshot_from_before_the_raise_accepts_no_write() {
         for node in 0..3 {
             switch(&mut cluster, node, false).await;
         }
-        wait_for(&cluster, 9, &[]).await;
+        wait_for(&cluster, 10, &[]).await;
 
         terminate(&mut cluster, 2).await;
         std::fs::remove_dir_all(&data).unwrap();
@@ -264,7 +252,7 @@ fn old_node_on_a_snapshot_from_before_the_raise_accepts_no_write() {
 
 #[test]
 #[ignore = "builds an old version: tests/run upgrade"]
-fn new_node_replaces_a_member_from_old_sources_but_accepts_no_loss() {
+fn new_node_replaces_a_member_from_old_sources() {
     run(async {
         let mut cluster = old_cluster((4, 3)).await;
         // It is not a member yet, and so cannot declare the bucket.
@@ -277,15 +265,6 @@ fn new_node_replaces_a_member_from_old_sources_but_accepts_no_loss() {
         let (lost, by) = (cluster.id(2).await, cluster.id(3).await);
         cluster.kill(2);
         let replace = json!({"id": "replace", "kind": "replace", "node": by, "replaces": lost});
-        let mut lossy = replace.clone();
-        lossy["acceptLoss"] = json!([lost]);
-        let refusal = eventually(async || {
-            let (_, refusal) =
-                cluster.json(0, Method::POST, "/v1/operations", Some(lossy.clone())).await;
-            if refusal["code"] == "unknown_node" { Err(refusal.to_string()) } else { Ok(refusal) }
-        })
-        .await;
-        assert!(refusal.to_string().contains("needs feature level 9"), "{refusal}");
         cluster.run_operation(0, replace).await;
         eventually(async || {
             let (_, replace) = cluster.json(3, Method::GET, "/v1/operations/replace", None).await;

@@ -1,4 +1,4 @@
-//! Rolling upgrades from 0.8 to this build, under HTTP and Redis load on old and new nodes alike.
+//! Rolling upgrades from 0.9 to this build, under HTTP and Redis load on old and new nodes alike.
 //! Nothing acknowledged may be lost, and every node must serve in every mixed state. Earlier
 //! versions cannot run alongside this build, so such a cluster is stopped and upgraded as a whole.
 
@@ -76,11 +76,11 @@ impl Rollout {
 
     async fn run(mut self, counters: &[&str]) {
         self.probes.write_and_read(&self.cluster, Level::All).await;
-        match is_from("0.8.") {
+        match is_from("0.9.") {
             true => self.roll(counters).await,
             false => self.upgrade_at_once().await,
         }
-        feature_level::wait_for(&self.cluster, 9, &[]).await;
+        feature_level::wait_for(&self.cluster, 10, &[]).await;
         FLUSHED_LAST.count_and_flush(&self.cluster).await;
         ttls::check(&self.cluster).await;
         atomic::assert_works(&self.cluster).await;
@@ -112,9 +112,6 @@ impl Rollout {
             clients.assert_served(cluster).await;
         }
         ttls::extend_in_mixed_cluster(cluster).await;
-        if is_from("0.6.") {
-            atomic::turn_on(cluster).await;
-        }
     }
 
     /// Upgrades one node after the other. Halfway, each metric in `counters` must be above zero on

@@ -21,7 +21,7 @@ pub enum Level {
     /// Detects a single replica that rejects another version's frames, which a quorum would hide.
     All,
     /// With N = 3 and an owner down, this level forces a write to a fallback replica. A quorum
-    /// write would only leave a hint.
+    /// write would only leave a hint. Redis databases use no fallback replicas, and so get no probes.
     Three,
 }
 
@@ -120,6 +120,9 @@ impl Probe {
 
     /// Sends commands in one pipeline and compares their replies.
     async fn pipeline(self, cluster: &Cluster, node: usize, mut commands: Vec<(String, Reply)>) {
+        if matches!(self.level, Level::Three) {
+            return;
+        }
         commands
             .insert(0, (format!("SELECT {}", self.level.database()), Reply::Simple("OK".into())));
         let words =

@@ -1,5 +1,5 @@
-//! Conditional commands and scripts on one key are linearizable under any fault. While the cluster
-//! is healthy, a plain `GET` or `DEL` of the key is linearizable too.
+//! Conditional commands and scripts on one key are linearizable under any fault. So are a plain
+//! `GET` and `DEL`, except under faults at local levels.
 
 use std::cell::RefCell;
 
@@ -19,7 +19,7 @@ pub async fn run(phase: &Phase<'_>) {
 fn random_command(phase: &Phase<'_>, key: &str, seen: &str) -> (String, Call) {
     let (no_field, new) = (String::new(), format!("v{}", phase.history.tick()));
     let exchange = |new| Call::Exchange { expected: seen.to_string(), new, weak: false };
-    match phase.random(0..if phase.is_healthy() { 9 } else { 7 }) {
+    match phase.random(0..if phase.is_exact() { 9 } else { 7 }) {
         0 => (format!("SETNX {key} {new}"), Call::Create(no_field, new)),
         1 => (format!("GETSET {key} {new}"), Call::Swap(no_field, new)),
         2 => (format!("GETDEL {key}"), Call::Take(no_field)),

@@ -41,6 +41,9 @@ impl Clears {
     pub async fn run(&self, phase: &Phase<'_>) {
         let client = Client::for_database(phase, 1).await;
         phase.random_sleep(0..phase.length.as_millis() as u64 * 2 / 3).await;
+        if phase.is_exact() {
+            self.check_listing(phase, &client).await;
+        }
         let before = incarnation(phase).await;
         let outcome = client.send_one(phase.random_host(), "FLUSHDB").await;
         let counter_name = match incarnation(phase).await > before {
@@ -51,8 +54,8 @@ impl Clears {
             self.required.take();
             let old = self.allowed.take();
             // Under faults other than a single crash, the clear may fall back to deleting key by
-            // key, and miss keys that only unreachable nodes hold.
-            if outcome.is("OK") && matches!(phase.fault, None | Some(Fault::Crash)) {
+            // key. With sloppy quorums, that misses keys that only unreachable nodes hold.
+            if outcome.is("OK") && (phase.is_exact() || phase.fault == Some(Fault::Crash)) {
                 phase.history.count(counter_name, !old.is_empty());
             } else {
                 self.uncertain.borrow_mut().extend(old);
@@ -85,10 +88,14 @@ impl Clears {
 
     /// Checks the database's keys. The cluster must be healthy and idle.
     pub async fn audit(&self, world: &World) {
-        let client = Client::for_database(world, 1).await;
+        self.check_listing(world, &Client::for_database(world, 1).await).await;
+    }
+
+    /// A listing is right or fails. The client reports a failure in a healthy cluster.
+    async fn check_listing(&self, world: &World, client: &Client<'_>) {
         let listed = client.send_one(world.random_host(), "KEYS *").await;
-        let listed = listed.reply().unwrap_or_default().split_whitespace().map(str::to_string);
-        let found = BTreeSet::from_iter(listed);
+        let Some(listed) = listed.reply() else { return };
+        let found = BTreeSet::from_iter(listed.split_whitespace().map(str::to_string));
         if let Some(key) = self.required.borrow().difference(&found).next() {
             let guarantee = "a write after a clear is kept, and a refused clear deletes nothing";
             world.history.record_violation(guarantee, SUBJECT, format!("lacks {key}"));

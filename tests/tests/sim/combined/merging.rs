@@ -1,8 +1,8 @@
 //! Counters, hashes, sets and sorted sets that persist through all faults and are written on both
 //! sides of a partition.
 //!
-//! Each increment counts once, added members stay and removed members are gone. While the cluster
-//! is healthy, the replies are exact too.
+//! Each increment counts once, added members stay and removed members are gone. The replies are
+//! exact and reads are current too, except under faults at local levels.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +15,9 @@ use super::client::{BatchMode, Outcome};
 use super::snapshot::{Snapshot, fields};
 use super::world::{Phase, World};
 
-const EXACT: &str = "merging commands give exact answers while the cluster is healthy";
+pub const EXACT: &str = "increments, adds and removes give exact answers";
+pub const CURRENT: &str = "a read sees every acknowledged write";
+pub const READS_UNDER_FAULTS: &str = "current reads under faults";
 const ONE_WRITE: &str = "a transaction on one key is one write";
 
 /// The logical start and end time of a write that was not refused.
@@ -68,6 +70,8 @@ impl Counter {
 
     async fn increment(&self, phase: &Phase<'_>) -> Outcome {
         let (key, start) = (&self.key, phase.history.tick());
+        // A read may see it while it is under way.
+        self.increments.borrow_mut().push(Write { start, end: None });
         let outcome = match self.kind {
             RedisType::String => {
                 phase.client.send_one(phase.random_host(), format!("INCR {key}")).await
@@ -84,7 +88,9 @@ impl Counter {
                     .remove(0)
             }
         };
-        self.increments.borrow_mut().extend(Write::from_outcome(phase, start, &outcome));
+        let mut increments = self.increments.borrow_mut();
+        increments.retain(|write| write.start != start);
+        increments.extend(Write::from_outcome(phase, start, &outcome));
         outcome
     }
 
@@ -103,6 +109,29 @@ impl Counter {
         }
     }
 
+    async fn check_read(&self, phase: &Phase<'_>) {
+        let (key, start) = (&self.key, phase.history.tick());
+        let read = match self.kind {
+            RedisType::String => format!("GET {key}"),
+            RedisType::Hash => format!("HGET {key} left"),
+            _ => format!("ZSCORE {key} left"),
+        };
+        let outcome = phase.client.send_one(phase.random_host(), read).await;
+        let Some(reply) = outcome.reply() else { return };
+        let bounds = self.bounds(&(start..phase.history.tick()));
+        if !bounds.contains(&reply.parse().unwrap_or(0)) {
+            phase.history.record_violation(CURRENT, key, format!("{reply:?} is not {bounds:?}"));
+        }
+        phase.history.count(READS_UNDER_FAULTS, !phase.is_healthy());
+    }
+
+    /// Reads through random nodes for a whole phase, whether or not increments have to wait.
+    async fn check_reads(&self, phase: &Phase<'_>) {
+        phase
+            .scatter(if phase.is_exact() { 12 } else { 0 }, async || self.check_read(phase).await)
+            .await;
+    }
+
     async fn run(&self, phase: &Phase<'_>) {
         while !phase.is_over() {
             let start = phase.history.tick();
@@ -110,9 +139,10 @@ impl Counter {
             let (outcomes, ()) = tokio::join!(biased; increments, self.compare_fields(phase));
             let replies = outcomes.iter().filter_map(|outcome| outcome.reply()?.parse().ok());
             let replies = BTreeSet::<u64>::from_iter(replies);
-            if phase.is_healthy() {
+            if phase.is_exact() {
+                let answered = outcomes.iter().filter_map(Outcome::reply).count();
                 let (min, max) = self.bounds(&(start..u64::MAX)).into_inner();
-                if replies.len() < 3 || replies.iter().any(|n| *n <= min || *n > max) {
+                if replies.len() < answered || replies.iter().any(|n| *n <= min || *n > max) {
                     let detail = format!("{outcomes:?} are not distinct, above {min}, to {max}");
                     phase.history.record_violation(EXACT, &self.key, detail);
                 }
@@ -213,7 +243,7 @@ impl Collection {
                 join_all(to_remove.map(|name| self.remove(phase, name))),
             );
             outcomes.extend(removed);
-            if phase.is_healthy() && !outcomes.iter().all(|outcome| outcome.is("1")) {
+            if phase.is_exact() && outcomes.iter().filter_map(Outcome::reply).any(|n| n != "1") {
                 phase.history.record_violation(
                     EXACT,
                     &self.key,
@@ -285,6 +315,7 @@ impl Merging {
         tokio::join!(
             biased;
             join_all(self.counters.iter().map(|counter| counter.run(phase))),
+            join_all(self.counters.iter().map(|counter| counter.check_reads(phase))),
             join_all(self.reused.iter().map(reuse)),
             join_all(self.collections.iter().map(|collection| collection.run(phase))),
         );

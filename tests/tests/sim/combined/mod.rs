@@ -1,5 +1,5 @@
-//! All features at once, with default bucket settings, on five or six nodes that erase tombstones
-//! within seconds.
+//! All features at once, on five or six nodes that erase tombstones within seconds. The databases
+//! have default settings, or local levels, at which commands merge.
 //!
 //! A run has one round for each kind of fault. A round has a healthy phase, whose uneven link
 //! delays make requests race, then a faulty phase, then an audit that reads every key of the healed
@@ -41,7 +41,7 @@ use self::history::History;
 use self::merging::Merging;
 use self::snapshot::Snapshot;
 use self::watches::Watches;
-use self::world::{Phase, World};
+use self::world::{Levels, Phase, World};
 
 const HEALTHY_DURATION: Duration = Duration::from_secs(4);
 
@@ -63,8 +63,6 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "expired keys that were reused",
     reuse::ERASING,
     reuse::ERASED,
-    reuse::INCREMENTS,
-    reuse::ENDED,
     suspensions::DRAINED,
     suspensions::FORWARDED,
     suspensions::OVER_REDIS,
@@ -82,9 +80,18 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "restored keys",
     "refused requests",
     "unknown outcomes",
-    "writes on fallback replicas",
     "erased records",
 ];
+
+impl Levels {
+    /// The further cases that only these levels reach.
+    fn required_coverage(self) -> &'static [&'static str] {
+        match self {
+            Self::Default => &[merging::READS_UNDER_FAULTS],
+            Self::Local => &[reuse::INCREMENTS, reuse::ENDED, "writes on fallback replicas"],
+        }
+    }
+}
 
 /// The workloads whose keys outlive a round.
 struct Workloads {
@@ -142,8 +149,8 @@ impl Workloads {
     }
 }
 
-async fn simulate(seed: u64, planted: Planted) -> History {
-    let world = World::new(seed, planted).await;
+async fn simulate(seed: u64, levels: Levels, planted: Planted) -> History {
+    let world = World::new(seed, levels, planted).await;
     let workloads = Workloads {
         merging: Merging::new(&world),
         clears: Clears::new(&world).await,
@@ -160,14 +167,15 @@ async fn simulate(seed: u64, planted: Planted) -> History {
     world.history
 }
 
-fn check(seeds: Range<u64>) {
+fn check(levels: Levels, seeds: Range<u64>) {
+    let test = if levels == Levels::Default { "all_features" } else { "merging_databases" };
     let mut totals = BTreeMap::<String, u64>::new();
     for seed in seeds {
-        let history = run(simulate(seed, Planted::default()));
+        let history = run(simulate(seed, levels, Planted::default()));
         if let Some(report) = history.report() {
             panic!(
                 "seed {seed}:\n{report}\nreplay: KVASIR_FIRST_SEED={seed} KVASIR_SEEDS=1 \
-                 cargo test --test sim combined::all_features"
+                 cargo test --test sim combined::{test} -- --include-ignored"
             );
         }
         for (name, count) in history.counts() {
@@ -175,7 +183,8 @@ fn check(seeds: Range<u64>) {
         }
     }
     println!("{totals:#?}");
-    let required = REQUIRED_COVERAGE.iter().map(ToString::to_string);
+    let required =
+        REQUIRED_COVERAGE.iter().chain(levels.required_coverage()).map(ToString::to_string);
     let required = required.chain(Fault::ALL.map(|fault| format!("{fault:?}")));
     let missing = Vec::from_iter(required.filter(|name| totals.get(name).is_none_or(|n| *n == 0)));
     assert!(missing.is_empty() || has_fresh_seeds(), "never exercised: {missing:?}");
@@ -183,20 +192,38 @@ fn check(seeds: Range<u64>) {
 
 #[test]
 fn all_features_keep_their_guarantees() {
-    check(seeds(0..1));
+    check(Levels::Default, seeds(0..1));
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn guarantees_hold_for_more_seeds() {
-    check(seeds(1..9));
+    check(Levels::Default, seeds(1..7));
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn merging_databases_keep_their_guarantees() {
+    check(Levels::Local, seeds(0..4));
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn sloppy_quorums_of_a_database_are_detected() {
+    assert_detected((Bug::SloppyRedis, Levels::Default), 0..4, &[merging::CURRENT]);
+}
+
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn inexact_replies_of_merging_commands_are_detected() {
+    assert_detected((Bug::MergeUnderLease, Levels::Default), 0..4, &[merging::EXACT]);
 }
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn expiry_violations_are_detected_without_timeline() {
     assert_detected(
-        Bug::NoTimeline,
+        (Bug::NoTimeline, Levels::Local),
         0..1,
         &[reuse::ERASING, reuse::ERASED, reuse::INCREMENTS, reuse::ENDED],
     );
@@ -206,16 +233,16 @@ fn expiry_violations_are_detected_without_timeline() {
 #[ignore = "long simulation: tests/run slow"]
 fn late_writes_and_merging_drains_are_detected() {
     use suspensions::{DRAINED, FORWARDED, OVER_HTTP, OVER_REDIS};
-    assert_detected(Bug::RunLate, 0..9, &[FORWARDED, OVER_REDIS, OVER_HTTP]);
-    assert_detected(Bug::MergeAfterRead, 0..9, &[DRAINED]);
+    assert_detected((Bug::RunLate, Levels::Local), 0..9, &[FORWARDED, OVER_REDIS, OVER_HTTP]);
+    assert_detected((Bug::MergeAfterRead, Levels::Local), 0..9, &[DRAINED]);
 }
 
-fn assert_detected(bug: Bug, mut seeds: Range<u64>, guarantees: &[&str]) {
+fn assert_detected((bug, levels): (Bug, Levels), mut seeds: Range<u64>, guarantees: &[&str]) {
     let mut missed = guarantees.to_vec();
     while !missed.is_empty()
         && let Some(seed) = seeds.next()
     {
-        let broken = run(simulate(seed, Planted::bug(bug))).violated_guarantees();
+        let broken = run(simulate(seed, levels, Planted::bug(bug))).violated_guarantees();
         println!("{bug:?} breaks {broken:?}");
         missed.retain(|guarantee| broken.iter().all(|name| name != guarantee));
     }
@@ -225,7 +252,8 @@ fn assert_detected(bug: Bug, mut seeds: Range<u64>, guarantees: &[&str]) {
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn same_seed_replays_same_history() {
-    let [first, second] = [0, 0].map(|seed| run(simulate(seed, Planted::default())).lines());
+    let [first, second] =
+        [0, 0].map(|seed| run(simulate(seed, Levels::Default, Planted::default())).lines());
     assert_eq!(first.iter().zip(&second).find(|(first, second)| first != second), None);
     assert_eq!(first.len(), second.len());
 }

@@ -21,8 +21,7 @@ const LEASED: [&str; 3] = ["HSET # field 1", "SADD # member", "INCR #"];
 const ATOMIC: [&str; 3] = ["SET # 1 NX", "HSETNX # field 1", "EVAL @call 1 # SADD member"];
 
 pub async fn run(phase: &Phase<'_>) {
-    // Test locks only while healthy, because under faults a plain read may be stale even with a
-    // lock.
+    // Test locks only while healthy, because a write that fails does not stop the release after it.
     let locks = if phase.is_healthy() { 2 } else { 0 };
     tokio::join!(
         biased;
@@ -70,8 +69,8 @@ async fn publish(phase: &Phase<'_>) {
     let (subject, client) = (phase.new_subject("pair"), &phase.client);
     let (item, flag) = (format!("{subject}item"), format!("{subject}flag"));
     let any = || phase.pick(phase.pick(&[&PLAIN[..], &LEASED, &ATOMIC]));
-    // Under faults, a read is guaranteed to see a write only if both are atomic.
-    let (write, read) = match phase.is_healthy() {
+    // With sloppy quorums, a read is guaranteed to see a write only if both are atomic.
+    let (write, read) = match phase.is_exact() {
         true => (any(), format!("EXISTS {item}")),
         false => (phase.pick(&ATOMIC), format!("EVAL @call 1 {item} EXISTS")),
     };

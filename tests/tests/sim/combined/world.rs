@@ -17,9 +17,9 @@ use super::client::Client;
 use super::faults::Fault;
 use super::history::{History, PHASE_PREFIX};
 use super::snapshot::Snapshot;
-use crate::database::Database;
+use crate::database::{Database, let_merge};
 
-/// Node settings only. No bucket is configured.
+/// Node settings only.
 const SETTINGS: &[&str] = &[
     "reclaim.generation=2s",
     "reclaim.min_age=6s",
@@ -35,6 +35,15 @@ struct Claim {
     predicate: Box<dyn Fn(&Snapshot) -> bool>,
 }
 
+/// The consistency levels of the databases that are written during faults.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Levels {
+    /// Every reply is exact or an error, under any fault.
+    Default,
+    /// Quorums are sloppy and commands merge, so replies are exact only in a healthy cluster.
+    Local,
+}
+
 pub struct World {
     pub cluster: Mutex<Database>,
     /// The number of hosts that clients use and that faults affect. One more host joins the cluster
@@ -43,6 +52,7 @@ pub struct World {
     /// Indexed by host.
     pub node_ids: Vec<String>,
     pub history: History,
+    pub levels: Levels,
     /// False from the start of a faulty phase until the cluster has recovered.
     pub is_healthy: Cell<bool>,
     rng: RefCell<SmallRng>,
@@ -50,10 +60,14 @@ pub struct World {
 }
 
 impl World {
-    pub async fn new(seed: u64, planted: Planted) -> Self {
+    pub async fn new(seed: u64, levels: Levels, planted: Planted) -> Self {
         let hosts = 5 + seed as usize % 2;
         let settings = [SETTINGS, if seed % 4 >= 2 { &[ALL_LARGE] } else { &[] }].concat();
         let cluster = Database::new(seed, (hosts + 1, hosts), &settings, planted).await;
+        if levels == Levels::Local {
+            let_merge(&cluster, 0).await;
+            let_merge(&cluster, 1).await;
+        }
         let mut node_ids = Vec::new();
         for host in 0..=hosts {
             node_ids.push(cluster.node_id(host).await.to_string());
@@ -62,6 +76,7 @@ impl World {
             node_ids,
             cluster: Mutex::new(cluster),
             hosts,
+            levels,
             history: History::new(),
             is_healthy: Cell::new(true),
             rng: RefCell::new(SmallRng::seed_from_u64(seed)),
@@ -154,6 +169,11 @@ impl<'a> Phase<'a> {
 
     pub fn is_healthy(&self) -> bool {
         self.fault.is_none()
+    }
+
+    /// Whether no reply may be stale, miss a key or repeat another.
+    pub fn is_exact(&self) -> bool {
+        self.is_healthy() || self.levels == Levels::Default
     }
 
     pub fn is_over(&self) -> bool {

@@ -16,13 +16,12 @@ use crate::failure::Failure;
 pub(super) const DATABASE: u8 = 15;
 /// How a null reply is shown.
 pub(super) const NIL: &str = "(nil)";
-/// Long enough for failure detection during a partition, and for hinted handoff after it.
+/// Long enough for failure detection during a partition, and after it.
 const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Sends a command to one node until the reply satisfies `is_expected`, and prints both. Retries
-/// after `TRYAGAIN`, which means that nothing was stored, and after an unexpected number, which may
-/// be a counter that has not converged yet.
+/// after `TRYAGAIN`, which means that nothing was stored.
 pub(super) async fn run_and_print(
     cluster: &DevCluster,
     number: usize,
@@ -37,8 +36,7 @@ pub(super) async fn run_and_print(
             print_line(&format!("   {}", reply.strip_prefix('-').unwrap_or(&reply)));
             return Ok(());
         }
-        let retryable = reply.starts_with("-TRYAGAIN") || reply.parse::<i64>().is_ok();
-        if !retryable || Instant::now() >= deadline {
+        if !reply.starts_with("-TRYAGAIN") || Instant::now() >= deadline {
             return Err(unexpected_result(&format!("node {number} replied `{reply}`")));
         }
         sleep(RETRY_DELAY).await;

@@ -107,6 +107,26 @@ pub enum BucketError {
 }
 
 impl BucketSettings {
+    /// Whether this is a Redis database whose replies are exact or errors. One that writes at a
+    /// local level has chosen to stay writable without a majority, and merges instead.
+    pub fn is_exact(&self) -> bool {
+        self.mode == Mode::Redis && !self.w.is_local()
+    }
+
+    /// Returns the settings that apply. An exact database counts no fallback replicas and has
+    /// atomic operations, whatever is stored: Redis replies have no room for a warning.
+    #[must_use]
+    pub fn effective(&self) -> Self {
+        let mut settings = self.clone();
+        if self.is_exact() {
+            settings.sloppy = false;
+            if self.atomic.is_off() {
+                settings.atomic = AtomicMode::Conditional;
+            }
+        }
+        settings
+    }
+
     /// Checks the TTL, and that the consistency levels are reachable with these replication
     /// factors.
     pub fn validate(&self, replication: &BTreeMap<String, u32>) -> Result<(), BucketError> {
@@ -192,6 +212,20 @@ mod tests {
         let third = child(&second, "b", &parse_change(r#"{"ttl":null}"#));
         assert_eq!(third.settings(b"b").ttl, None, "null is a value, absent is not");
         assert!(check_child(&SealedDocument::new(second), &SealedDocument::new(third)).is_ok());
+    }
+
+    #[test]
+    fn redis_database_is_strict_and_atomic_unless_it_writes_at_a_local_level() {
+        for (json, sloppy, atomic) in [
+            (r#"{"mode":"redis"}"#, false, AtomicMode::Conditional),
+            (r#"{"mode":"redis","w":"one","atomic":"all"}"#, false, AtomicMode::All),
+            (r#"{"mode":"redis","r":"local_quorum"}"#, false, AtomicMode::Conditional),
+            (r#"{"mode":"redis","w":"local_quorum"}"#, true, AtomicMode::Off),
+            (r#"{"mode":"lastWriteWins"}"#, true, AtomicMode::Off),
+        ] {
+            let settings = parse_change(json).apply_to(&BucketSettings::default()).effective();
+            assert_eq!((settings.sloppy, settings.atomic), (sloppy, atomic), "{json}");
+        }
     }
 
     #[test]
