@@ -1,8 +1,9 @@
 // Requests to the node that served the page, with the user's token.
 
 /** @import { BatchResult, Bytes, Problem } from "./schema.js" */
-import { h, notice, sentence } from "./dom.js";
+import { h, notice } from "./dom.js";
 import { toBase64 } from "./format.js";
+import { message, sentence } from "./messages.js";
 
 const TOKEN = "kvasir.token";
 
@@ -55,11 +56,14 @@ export async function onKey(bucket, key, item) {
   return result;
 }
 
-/** Whether only fallback replicas responded to a read. @param {BatchResult} result */
-export const lacksOwners = ({ owners }) => owners?.startsWith("0/") ?? false;
+/** Whether no owner responded to a read, or no majority of them although the level `r` is a quorum. @param {BatchResult} result @param {string} [r] */
+export function lacksOwners({ owners }, r) {
+  const [responded, all] = (owners ?? "1/1").split("/").map(Number);
+  return responded === 0 || (r === "quorum" && responded * 2 <= all);
+}
 
 /** @type {(what: string, error: unknown) => HTMLElement} */
 export function failure(what, error) {
   const { detail, hint } = error instanceof Refused ? error.problem : { detail: "the node did not respond", hint: undefined };
-  return notice("bad", h("strong", {}, `${what}: `), detail, hint && h("p.muted", {}, sentence(hint)));
+  return notice("bad", h("strong", {}, `${what}: `), message(detail), hint && h("p.muted", {}, sentence(hint)));
 }

@@ -6,6 +6,7 @@
 import { Refused, call, failure } from "./api.js";
 import { badge, card, facts, h, notice, redraw, submit, table } from "./dom.js";
 import { asText, count, duration, fromBase64, fromUrl, link, percent, plural, printable, shortened, size, toUrl, utf8 } from "./format.js";
+import { recall, remember } from "./memory.js";
 
 const PAGE_KEYS = 50;
 /** Keys per request in a search for conflicts, which the page filters itself. */
@@ -15,9 +16,6 @@ const SEARCH_MS = 5_000;
 
 /** @type {Record<string, string>} */
 const MODES = { siblings: "Siblings", lastWriteWins: "Last write wins", redis: "Redis" };
-
-/** The page before each page that was visited: cursors only lead forward. @type {Map<string, string>} */
-const previous = new Map();
 
 /** @typedef {{ prefix: Bytes, conflicts: boolean }} Filter */
 /** @typedef {{ name: Bytes, settings: Settings, isDeclared: boolean, usage?: Usage["buckets"][string] }} Bucket */
@@ -36,11 +34,11 @@ async function readBuckets() {
   return { all, defaults: list.defaults, isComplete: usage.complete };
 }
 
-/** The TTL in seconds that a bucket gives to a value without one. @param {Bytes} bucket */
-export async function defaultTtl(bucket) {
+/** @param {Bytes} bucket */
+export async function settingsOf(bucket) {
   const { buckets, defaults } = /** @type {BucketList} */ (await call("data/buckets"));
   const declared = Object.entries(buckets).find(([name]) => toUrl(fromUrl(name)) === toUrl(bucket));
-  return (declared?.[1] ?? defaults).ttl;
+  return declared?.[1] ?? defaults;
 }
 
 /** @param {Settings} settings */
@@ -68,11 +66,11 @@ export function buckets() {
       const { all, isComplete } = await readBuckets();
       const columns = ["Bucket", "Keys.num", "Size.num", "Mode", "Read / write", "Durability", "Default TTL"];
       content = () => [
-        !isComplete && notice("warn", "Some partitions could not be counted, so these numbers are too low."),
+        !isComplete && notice("warn", "Some partitions could not be counted, so buckets may be missing and these numbers are too low."),
         card(
           plural(all.length, "bucket"),
           [h("span.wide", {}, "Sizes are of one replica, before compression"), h("button", { onclick: load }, "Refresh")],
-          all.length > 0 ? table("Buckets", columns, all.map(bucketRow)) : h("p.empty", {}, "There is no bucket that you may read. A bucket appears with its first key."),
+          all.length > 0 ? table("Buckets", columns, all.map(bucketRow)) : isComplete && h("p.empty", {}, "There is no bucket that you may read. A bucket appears with its first key."),
         ),
       ];
     } catch (error) {
@@ -95,6 +93,9 @@ class Listing {
   keys = [];
   progress = 0;
   isSearching = true;
+  isStopped = false;
+  mayRead = true;
+  startedAt = Date.now();
   lacksOwners = false;
   hasFallbacks = false;
   /** @type {unknown} */
@@ -102,6 +103,7 @@ class Listing {
 
   /** @param {Bytes} bucket @param {Filter} filter @param {string} cursor */
   constructor(bucket, { prefix, conflicts }, cursor) {
+    this.bucket = bucket;
     this.conflicts = conflicts;
     this.path = `data/kv/${toUrl(bucket)}?timeout=4s${prefix.length > 0 ? `&prefix=${toUrl(prefix)}` : ""}`;
     /** @type {string | null} */
@@ -109,10 +111,14 @@ class Listing {
   }
 
   async search() {
-    const [until, address] = [performance.now() + SEARCH_MS, location.hash];
+    const until = performance.now() + SEARCH_MS;
     Object.assign(this, { isSearching: true, error: undefined });
     try {
-      while (this.next !== null && this.keys.length < PAGE_KEYS && performance.now() < until && location.hash === address) {
+      if (/^\.\.?$/.test(toUrl(this.bucket))) throw new Refused({ detail: "a browser cannot put this bucket's name in a URL", hint: "use `kvasir ls`" });
+      const me = /** @type {Whoami} */ (await call(`whoami?bucket=${toUrl(this.bucket)}`));
+      this.mayRead = me.mayRead;
+      if (!me.mayRead) throw new Refused({ detail: `${me.user} may not read this bucket`, hint: "sign in with another token" });
+      while (this.next !== null && this.keys.length < PAGE_KEYS && performance.now() < until && !this.isStopped) {
         redraw();
         const cursor = this.next ? `&cursor=${encodeURIComponent(this.next)}` : "";
         const page = /** @type {Page} */ (await call(`${this.path}&limit=${this.conflicts ? SCAN_KEYS : PAGE_KEYS - this.keys.length}${cursor}`));
@@ -136,25 +142,30 @@ function gaps({ lacksOwners, hasFallbacks }) {
   return hasFallbacks && notice("warn", "Fallback replicas responded for owners that are down, so keys may be missing or outdated.");
 }
 
-/** @type {(bucket: Bytes, listed: ListedKey) => Child[]} */
-function keyRow(bucket, { key, key_b64, siblings, bytes }) {
-  const name = key === undefined ? fromBase64(key_b64 ?? "") : utf8(key);
-  return [
-    h("a.data.mono", { href: link("key", { bucket, key: name }) }, shortened(name)),
-    siblings > 1 && badge("warn", `${siblings} siblings`),
-    size(bytes),
-  ];
+/** @type {(bucket: Bytes, keys: ListedKey[]) => HTMLElement} */
+function keyTable(bucket, keys) {
+  const names = keys.map(({ key, key_b64 }) => (key === undefined ? fromBase64(key_b64 ?? "") : utf8(key)));
+  const short = names.map(shortened);
+  const rows = keys.map(({ siblings, bytes }, index) => {
+    // Long keys may differ only in what shortening leaves out.
+    const isUnique = short.indexOf(short[index]) === short.lastIndexOf(short[index]);
+    const name = h("a.data.mono", { href: link("key", { bucket, key: names[index] }) }, isUnique ? short[index] : printable(names[index]));
+    return [name, siblings > 1 && badge("warn", `${siblings} siblings`), size(bytes)];
+  });
+  return table("Keys", ["Key.fill", "Conflict", "Size.num"], rows);
 }
 
 /** @type {(bucket: Bytes, filter: Filter, cursor?: string) => string} */
 const listLink = (bucket, { prefix, conflicts }, cursor = "") => link("bucket", { bucket, prefix, conflicts: utf8(conflicts ? "on" : ""), cursor: utf8(cursor) });
 
-/** @type {(bucket: Bytes, filter: Filter) => HTMLElement} */
-function searchForm(bucket, { prefix, conflicts }) {
+/** @type {(bucket: Bytes, filter: Filter, reload: () => void) => HTMLElement} */
+function searchForm(bucket, { prefix, conflicts }, reload) {
   const onchange = (/** @type {{ target: HTMLInputElement }} */ event) => event.target.form?.requestSubmit();
   const onsubmit = submit((field, by) => {
     const text = utf8(field("prefix"));
-    location.hash = by === "open" && text.length > 0 ? link("key", { bucket, key: text }) : listLink(bucket, { prefix: text, conflicts: field("conflicts") === "on" });
+    const address = by === "open" && text.length > 0 ? link("key", { bucket, key: text }) : listLink(bucket, { prefix: text, conflicts: field("conflicts") === "on" });
+    if (address === location.hash) reload();
+    else location.hash = address;
   });
   return h(
     "form.search",
@@ -167,38 +178,45 @@ function searchForm(bucket, { prefix, conflicts }) {
   );
 }
 
+/** Only a listing that has heard from the owners of every partition has an end. @param {Listing} listing */
+function progress({ keys, next, progress, isSearching, error, lacksOwners, hasFallbacks }) {
+  const found = plural(keys.length, "key");
+  if (error !== undefined) return keys.length > 0 ? `The listing failed after ${found}` : "The listing failed";
+  if (next !== null) return `${isSearching ? "Searching… " : ""}${found}, ${percent(progress)} of the ring searched`;
+  return lacksOwners || hasFallbacks ? `${found} found, but there may be more` : `${found}, end of the list`;
+}
+
 /** @type {(listing: Listing, pageAt: (cursor: string) => string, cursor: string) => HTMLElement} */
 function pager(listing, pageAt, cursor) {
-  const { keys, next, progress, isSearching } = listing;
-  const back = previous.get(pageAt(cursor));
+  const { keys, next, isSearching, error } = listing;
+  // Cursors only lead forward, so the tab remembers the way back.
+  const back = recall(`before ${pageAt(cursor)}`);
   const isFull = keys.length >= PAGE_KEYS;
-  const state = next === null ? "end of the list" : `${percent(progress)} of the ring searched`;
   return h(
     "footer.spread",
     {},
-    h("span.muted", { role: "status" }, `${isSearching ? "Searching… " : ""}${plural(keys.length, "key")}, ${state}`),
+    h("span.muted", { role: "status" }, progress(listing)),
     h(
       "span.actions",
       {},
-      cursor && h("a.button", { href: back ?? pageAt("") }, back ? "Previous" : "First page"),
-      next !== null && !isFull && !isSearching && h("button", { onclick: () => listing.search() }, "Continue searching"),
-      next && isFull && h("a.button", { href: pageAt(next), onclick: () => void previous.set(pageAt(next), pageAt(cursor)) }, "Next"),
+      cursor && h("a.button", { href: pageAt(back ?? "") }, back === undefined ? "First page" : "Previous"),
+      next !== null && !isFull && !isSearching && h("button", { onclick: () => listing.search() }, error === undefined ? "Continue searching" : "Try again"),
+      next && isFull && h("a.button", { href: pageAt(next), onclick: () => void remember(`before ${pageAt(next)}`, cursor) }, "Next"),
     ),
   );
 }
 
-/** @type {(bucket: Bytes, filter: Filter, cursor: string) => View} */
-export function bucket(bucket, filter, cursor) {
-  const listing = new Listing(bucket, filter, cursor);
-  /** @type {[string, Child][]} */
-  let about = [];
-  const describe = async () => {
+/** A bucket's size and settings. @param {Bytes} bucket @returns {Promise<() => Child>} */
+async function describe(bucket) {
+  try {
     const { all, defaults, isComplete } = await readBuckets();
     const { settings, usage } = all.find(({ name }) => toUrl(name) === toUrl(bucket)) ?? { settings: defaults, usage: undefined };
-    about = [
-      ["Keys", `${isComplete ? "" : "at least "}${count(usage?.keys ?? 0)}`],
-      ["With a TTL", count(usage?.expiring ?? 0)],
-      ["Size", size(usage?.bytes ?? 0)],
+    const atLeast = isComplete ? "" : "at least ";
+    /** @type {[string, Child][]} */
+    const about = [
+      ["Keys", atLeast + count(usage?.keys ?? 0)],
+      ["With a TTL", atLeast + count(usage?.expiring ?? 0)],
+      ["Size", atLeast + size(usage?.bytes ?? 0)],
       ["Mode", MODES[settings.mode] ?? settings.mode],
       ["Read / write", `${settings.r} / ${settings.w}`],
       ["Quorums", settings.sloppy ? "sloppy" : "strict"],
@@ -206,33 +224,40 @@ export function bucket(bucket, filter, cursor) {
       ["Atomic", settings.atomic ?? "off"],
       ["Default TTL", ttl(settings)],
     ];
-    redraw();
-  };
+    return () => h("section.card.body", {}, facts(about));
+  } catch (error) {
+    return () => failure("Cannot count the keys", error);
+  }
+}
+
+/** @type {(bucket: Bytes, filter: Filter, cursor: string) => View} */
+export function bucket(bucket, filter, cursor) {
+  let listing = new Listing(bucket, filter, cursor);
+  /** @type {() => Child} */
+  let about = () => null;
+  const close = () => void (listing.isStopped = true);
   const load = async () => {
-    try {
-      if (/^\.\.?$/.test(toUrl(bucket))) throw new Refused({ detail: "a browser cannot put this bucket's name in a URL", hint: "use `kvasir ls`" });
-      const me = /** @type {Whoami} */ (await call(`whoami?bucket=${toUrl(bucket)}`));
-      if (!me.mayRead) throw new Refused({ detail: `${me.user} may not read this bucket`, hint: "sign in with another token" });
-      await Promise.all([describe(), listing.search()]);
-    } catch (error) {
-      Object.assign(listing, { error, isSearching: false, next: null });
-      redraw();
-    }
+    close();
+    listing = new Listing(bucket, filter, cursor);
+    listing.search();
+    redraw();
+    about = await describe(bucket);
+    redraw();
   };
   const pageAt = (/** @type {string} */ at) => listLink(bucket, filter, at);
   const unmatched = filter.conflicts ? "No conflicts were found." : filter.prefix.length > 0 ? "No key has this prefix." : "This bucket is empty.";
   const empty = cursor ? "No further keys." : unmatched;
-  const none = () => listing.next === null && !listing.error && h("p.empty", {}, listing.hasFallbacks ? "The replicas that responded hold no such keys." : empty);
+  const none = () => listing.next === null && h("p.empty", {}, listing.lacksOwners || listing.hasFallbacks ? "The replicas that responded hold no such keys." : empty);
   const draw = () => [
     h("div", {}, breadcrumbs(), h("h1.data", {}, printable(bucket))),
-    h("div.optional", {}, about.length > 0 && h("section.card.body", {}, facts(about)), gaps(listing), listing.error !== undefined && failure("Cannot list the keys", listing.error)),
+    h("div.optional", {}, listing.mayRead && about(), gaps(listing), listing.error !== undefined && failure("Cannot list the keys", listing.error)),
     card(
       "Keys",
-      "In ring order, not sorted",
-      searchForm(bucket, filter),
-      h("div", {}, listing.keys.length > 0 ? table("Keys", ["Key.fill", "Conflict", "Size.num"], listing.keys.map((key) => keyRow(bucket, key))) : none()),
+      [h("span", {}, `In ring order, as of ${duration(Date.now() - listing.startedAt)} ago`), h("button", { onclick: load }, "Refresh")],
+      searchForm(bucket, filter, load),
+      h("div", {}, listing.keys.length > 0 ? keyTable(bucket, listing.keys) : none()),
       pager(listing, pageAt, cursor),
     ),
   ];
-  return { title: "Keys", tab: "buckets", load, draw };
+  return { title: printable(bucket), tab: "buckets", load, close, draw };
 }

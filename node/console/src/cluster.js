@@ -3,7 +3,10 @@
 /** @import { Activity, Datacenter, DocumentAnswer, NodeActivity, NodeStatus, Operation, Status, Whoami } from "./schema.js" */
 /** @import { Tone } from "./dom.js" */
 import { call } from "./api.js";
+import { h } from "./dom.js";
 import { plural } from "./format.js";
+import { recall, remember } from "./memory.js";
+import { shortId } from "./messages.js";
 
 /**
  * @typedef {NodeStatus & { name: string, index: number, isUp: boolean, change?: string, activity?: NodeActivity }} Member
@@ -26,7 +29,7 @@ const RECENT_OPERATIONS = 3;
 const BY_NAME = new Intl.Collator("en", { numeric: true });
 
 /** Seconds per point of the charts. */
-export const charts = { step: 5 };
+export const chartStep = { get: () => recall("chart step") ?? "5", set: (/** @type {number} */ step) => remember("chart step", String(step)) };
 
 /** The cluster document can be large, so it is read again only when it changes. */
 let ring = { hash: "", table: /** @type {DocumentAnswer["document"]["table"]} */ ([]), recent: /** @type {Operation[]} */ ([]) };
@@ -34,7 +37,7 @@ let ring = { hash: "", table: /** @type {DocumentAnswer["document"]["table"]} */
 /** @type {(me: Whoami, withRing: boolean) => Promise<Cluster>} */
 export async function readCluster(me, withRing) {
   const [status, activity] = /** @type {[Status, Activity]} */ (
-    await Promise.all([call("status", POLL), call(`activity?step=${charts.step}`, POLL)])
+    await Promise.all([call("status", POLL), call(`activity?step=${chartStep.get()}`, POLL)])
   );
   const nodes = members(status, activity);
   if (!withRing || !status.cluster) return { me, status, activity, nodes, partitions: [], operations: status.operations };
@@ -63,7 +66,7 @@ function members(status, activity) {
   const activities = new Map(activity.nodes.map((node) => [node.id, node]));
   const named = status.nodes.map((node, index) => {
     const isUnique = labels[index] && labels.indexOf(labels[index]) === labels.lastIndexOf(labels[index]);
-    const name = isUnique ? labels[index] : `${labels[index]} ${node.id.slice(0, 8)}`.trim();
+    const name = isUnique ? labels[index] : `${labels[index]} ${shortId(node.id)}`.trim();
     const isUp = (node.liveness === "alive" || node.liveness === "suspect") && !node.notServing;
     const operation = status.operations.find(({ request, state }) => request.node === node.id && ["planned", "running"].includes(state));
     return { ...node, name, isUp, change: CHANGES[operation?.request.kind ?? ""], activity: activities.get(node.id) };
@@ -89,7 +92,13 @@ function partition(entry, nodes) {
 
 /** Also of a node that has left, while gossip remembers it. @type {(cluster: Cluster, id: string) => string} */
 export function nameOf({ nodes, status }, id) {
-  return nodes.get(id)?.name ?? (status.nodes.filter((node) => node.id === id).map(label)[0] || id.slice(0, 8));
+  return nodes.get(id)?.name ?? (status.nodes.filter((node) => node.id === id).map(label)[0] || shortId(id));
+}
+
+/** A node in a table: its name, and below it the ID that commands take. @type {(cluster: Cluster, id: string) => HTMLElement} */
+export function nameAndId(cluster, id) {
+  const name = nameOf(cluster, id);
+  return h("span.name", {}, name, !name.endsWith(shortId(id)) && h("span.sub.mono", {}, shortId(id)));
 }
 
 /** @type {(node: Member) => [Tone, string]} */

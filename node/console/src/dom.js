@@ -6,6 +6,14 @@
 
 const EVENTS = /** @type {const} */ (["onclick", "onchange", "oninput", "onkeydown", "onsubmit", "onblur", "onpointermove", "onpointerleave"]);
 
+/** The attributes `.value` and `.checked` of each control that has them: what it must show, whatever was typed into it. @type {WeakMap<Element, [string, unknown][]>} */
+const controlled = new WeakMap();
+
+/** @param {Element} live @param {Element} wanted */
+function control(live, wanted) {
+  for (const [name, value] of controlled.get(wanted) ?? []) if (Reflect.get(live, name) !== value) Reflect.set(live, name, value);
+}
+
 /**
  * @template {Element} E
  * @param {E} element
@@ -15,7 +23,8 @@ const EVENTS = /** @type {const} */ (["onclick", "onchange", "oninput", "onkeydo
  */
 function fill(element, classes, attributes, children) {
   for (const [name, value] of Object.entries(attributes)) {
-    if (typeof value === "function") Object.assign(element, { [name]: value });
+    if (name.startsWith(".")) controlled.set(element, [...(controlled.get(element) ?? []), [name.slice(1), value]]);
+    else if (typeof value === "function") Object.assign(element, { [name]: value });
     else if (value !== undefined && value !== false) element.setAttribute(name, value === true ? "" : String(value));
   }
   if (classes.length > 0) element.classList.add(...classes.filter(Boolean));
@@ -23,6 +32,7 @@ function fill(element, classes, attributes, children) {
     if (child instanceof Node) element.append(child);
     else if (child || child === 0) element.append(String(child));
   }
+  control(element, element);
   return element;
 }
 
@@ -40,7 +50,7 @@ export function svg(name, attributes = {}, ...children) {
 
 /**
  * Makes the children of `live` like those of `wanted`, in place, so that focus, selection, scrolling, open details and
- * typed text survive a refresh. An element is replaced only if its tag or `id` differs.
+ * text in uncontrolled fields survive a refresh. An element is replaced only if its tag or `id` differs.
  * @param {Element} live
  * @param {Element} wanted
  */
@@ -57,6 +67,7 @@ export function patch(live, wanted) {
       for (const { name, value } of next.attributes) if (now.getAttribute(name) !== value) now.setAttribute(name, value);
       for (const event of EVENTS) Reflect.set(now, event, Reflect.get(next, event));
       patch(now, next);
+      control(now, next);
     } else now.replaceWith(next);
   });
 }
@@ -120,10 +131,12 @@ export function facts(pairs) {
   return h("dl.facts", {}, pairs.map(([name, value]) => h("div", {}, h("dt", {}, name), h("dd", {}, value))));
 }
 
-/** A message of the node as a sentence, with its backticks as code. @param {string} text */
-export function sentence(text, end = ".") {
-  const pieces = text.replace(/^./, (first) => first.toUpperCase()).replace(/\.?$/, end).split("`");
-  return pieces.map((piece, index) => (index % 2 ? h("code", {}, piece) : piece));
+/** @param {Uint8Array<ArrayBuffer>} bytes */
+export function download(bytes) {
+  // Never the stored content type: opened as HTML, the value would be a page of the console's origin.
+  const href = URL.createObjectURL(new Blob([bytes], { type: "application/octet-stream" }));
+  h("a", { href, download: "value.bin" }).click();
+  setTimeout(() => URL.revokeObjectURL(href), 10_000);
 }
 
 /** Handles the submission of a form with its fields. @param {(field: (name: string) => string, by: string) => unknown} action */

@@ -6,7 +6,9 @@ const WHOLE = new Intl.NumberFormat("en");
 const SHORT = new Intl.NumberFormat("en", { notation: "compact", maximumSignificantDigits: 3 });
 const UTF8 = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 /** Characters that are invisible, look like a space, or reorder the text around them. */
-const HIDDEN = /[\p{Cc}\p{Bidi_Control}\u00ad\u200b\u2060\ufeff]|[^\P{Z} ]|^ | $/gu;
+export const INVISIBLE = /[\p{Cc}\p{Bidi_Control}\p{Default_Ignorable_Code_Point}\u2800]|[^\P{Z} ]/u;
+/** Also the spaces that cannot be counted, and the backslash, without which a name could spell another's escape. */
+const AMBIGUOUS = new RegExp(String.raw`${INVISIBLE.source}|^ | $|(?<= ) |\\`, "gu");
 const NAME_CHARACTERS = 120;
 
 /** @param {number} number */
@@ -55,14 +57,23 @@ export function asText(bytes) {
 /** @param {number} byte */
 export const hex = (byte) => byte.toString(16).padStart(2, "0");
 
-/** Bytes on one line, with escapes for whatever would be invisible. @param {Bytes} bytes */
+/** @param {string} character */
+export function escaped(character) {
+  const code = character.codePointAt(0) ?? 0;
+  if (character === "\\") return "\\\\";
+  return code < 128 ? `\\x${hex(code)}` : code > 0xffff ? `\\u{${code.toString(16)}}` : `\\u${code.toString(16).padStart(4, "0")}`;
+}
+
+/** Bytes on one line, with escapes for whatever would be invisible. Different bytes never give the same text. @param {Bytes} bytes */
 export function printable(bytes) {
   const text = asText(bytes);
-  if (text === null) return Array.from(bytes, (byte) => (byte < 32 || byte > 126 ? `\\x${hex(byte)}` : String.fromCharCode(byte))).join("");
-  return text.replace(HIDDEN, (hidden) => {
-    const code = hidden.charCodeAt(0);
-    return code < 128 ? `\\x${hex(code)}` : `\\u${code.toString(16).padStart(4, "0")}`;
-  });
+  if (text === null) {
+    const latin1 = Array.from(bytes, (byte) => String.fromCharCode(byte)).join("");
+    return latin1.replace(/[^ -~]|^ | $|(?<= ) |\\/g, (one) => (one === "\\" ? escaped(one) : `\\x${hex(one.charCodeAt(0))}`));
+  }
+  const shown = text.replace(AMBIGUOUS, escaped);
+  // A letter with a separate accent looks like the composed one.
+  return text === text.normalize() ? shown : shown.replace(/[^ -~]/gu, escaped);
 }
 
 /** A key for a list or heading. A long one loses its middle, since keys tend to differ at the end. @param {Bytes} bytes */

@@ -1,22 +1,24 @@
-// One key: its values side by side, resolving a conflict, and its replicas.
+// One key: its values side by side, and its replicas.
 
 /** @import { Cluster } from "./cluster.js" */
+/** @import { Paging, Place } from "./collection.js" */
 /** @import { Child } from "./dom.js" */
 /** @import { View } from "./main.js" */
-/** @import { BatchResult, Bytes, Owners, Whoami } from "./schema.js" */
-/** @import { Paging, Value } from "./value.js" */
+/** @import { Bytes, Owners, Sibling, Whoami } from "./schema.js" */
+/** @import { Value } from "./value.js" */
 import { Refused, call, failure, lacksOwners, onKey } from "./api.js";
-import { breadcrumbs, defaultTtl } from "./buckets.js";
-import { badge, card, facts, h, notice, redraw, submit } from "./dom.js";
-import { duration, moment, printable, shortened, size, toBase64, toUrl } from "./format.js";
+import { breadcrumbs, settingsOf } from "./buckets.js";
+import { badge, card, download, facts, h, notice, redraw } from "./dom.js";
+import { duration, link, moment, printable, shortened, size, toUrl, utf8 } from "./format.js";
+import { revealMarks } from "./marks.js";
 import { position, replicas } from "./replicas.js";
-import { download, fromDraft, isEditedAsHex, readValue, toDraft } from "./value.js";
+import { Resolution } from "./resolution.js";
+import { readValues } from "./value.js";
 
-/** `expiry` is the number of the sibling whose expiry the result gets. @typedef {{ value: Value, number: number, expiry: number, draft?: string, problem?: () => Child, isSaving?: boolean }} Resolution */
-/** @typedef {{ mayWrite: boolean, owners?: Owners, values?: Value[], context?: string | null, lacksOwners?: boolean, bucketTtl?: number | null, error?: unknown, at: number }} Reading */
+/** @typedef {{ mayWrite: boolean, owners?: Owners, values?: Value[], context?: string | null, lacksOwners?: boolean, mode?: string, bucketTtl?: number | null, error?: unknown, at: number }} Reading */
 
-/** @type {(bucket: Bytes, key: Bytes, paging: Paging) => Promise<Reading>} */
-async function read(bucket, key, paging) {
+/** @type {(bucket: Bytes, key: Bytes, place: Place) => Promise<Reading>} */
+async function read(bucket, key, place) {
   /** @type {Reading} */
   const reading = { mayWrite: false, at: Date.now() };
   try {
@@ -26,63 +28,51 @@ async function read(bucket, key, paging) {
     if (me.mayRead || me.mayOperate) reading.owners = await call(`owners?bucket=${toUrl(bucket)}&key=${toUrl(key)}`);
     if (!me.mayRead) throw new Refused({ detail: `${me.user} may not read this bucket`, hint: "sign in with another token" });
     const result = await onKey(bucket, key, { op: "get" });
-    const { siblings = [], context } = result;
-    const bucketTtl = siblings.length > 1 && me.mayWrite ? await defaultTtl(bucket) : null;
-    return { ...reading, values: siblings.map((sibling) => readValue(sibling, paging)), context, lacksOwners: lacksOwners(result), bucketTtl };
+    const { mode, r, ttl } = await settingsOf(bucket);
+    return { ...reading, values: readValues(result.siblings ?? [], place), context: result.context, lacksOwners: lacksOwners(result, r), mode, bucketTtl: ttl };
   } catch (error) {
     return { ...reading, error };
   }
 }
 
-/** @param {string | null} expires */
-function ttl(expires) {
-  if (!expires) return "None";
+/** @param {Sibling} sibling */
+function ttl({ expires }) {
+  if (!expires) return h("span", {}, "None");
   const left = Date.parse(expires) - Date.now();
   return h("span", { title: `Expires ${moment(Date.parse(expires))}` }, left > 0 ? `${duration(left)} left` : "Expired");
 }
 
 /**
- * Why a resolution would no longer do what the page says, judged by a new read, and so by the node's clock.
- * @type {(shown: Value[], expiry: number, now: BatchResult) => { detail: string, hint: string } | undefined}
+ * A timestamp is the time of the write only in a `siblings` bucket. Elsewhere it ranks writes: an atomic one is dated up to
+ * 10 seconds back, and in a Redis database increments and removals have none.
+ * @type {(modified: number, mode: string | undefined, isExact: boolean) => Child}
  */
-function obstacle(shown, expiry, now) {
-  if (lacksOwners(now)) return { detail: "no owner of the key responded", hint: "try again when one is back" };
-  const { siblings = [] } = now;
-  const isLost = (/** @type {Value} */ { sibling: { value_b64, expires } }) =>
-    !siblings.some((live) => live.value_b64 === value_b64) && !(expires && Date.parse(expires) <= Date.now());
-  if (siblings.length === 0 || shown.some(isLost)) {
-    return { detail: "the key was deleted, overwritten or has expired since this page read it", hint: "cancel and refresh to see what it holds now" };
-  }
-  const { expires } = shown[expiry - 1].sibling;
-  if (expires && !siblings.some((live) => live.expires === expires)) {
-    return { detail: `the expiry of sibling ${expiry} has passed or changed, and could delete the key`, hint: "choose another expiry" };
-  }
+function written(modified, mode, isExact) {
+  if (mode === "siblings") return moment(modified, isExact);
+  return mode === "lastWriteWins" ? [moment(modified), h("span.muted", {}, " or up to 10\u00a0s later")] : "Not recorded";
 }
 
-/** When a value that is written with this expiry ends. @type {(expires: string | null, bucketTtl?: number | null) => string} */
-function lifetime(expires, bucketTtl) {
-  if (expires) return `${Date.parse(expires) > Date.now() ? "expires" : "expired"} at ${moment(Date.parse(expires))}`;
-  return bucketTtl ? `expires after the bucket's TTL of ${duration(bucketTtl * 1000)}` : "never expires";
-}
-
-/** @type {(title: string, value: Value, others: Value[], actions: Child) => HTMLElement} */
-function valueCard(title, value, others, actions) {
-  const { sibling, bytes, kind, omitted } = value;
-  // Increments have no timestamp.
+/** @type {(title: string, value: Value, reading: Reading, actions: Child) => HTMLElement} */
+function valueCard(title, value, { values = [], mode }, actions) {
+  const { sibling, bytes, kind } = value;
+  const others = values.filter((other) => other !== value);
   const modified = Date.parse(sibling.modified);
   const isNewest = others.length > 0 && others.every((other) => Date.parse(other.sibling.modified) < modified);
+  /** @type {(fact: (sibling: Sibling) => HTMLElement) => HTMLElement} */
+  const compared = (fact) => (others.some((other) => fact(other.sibling).textContent !== fact(sibling).textContent) ? h("mark", {}, fact(sibling)) : fact(sibling));
+  const type = compared(({ content_type }) => h("span.data", {}, content_type ?? "None"));
   return card(
     [title, " ", isNewest && badge("idle", "Newest")],
-    [`${kind} · ${size(bytes.length)}`, value.controls?.(), h("button", { onclick: () => download(value) }, "Download")],
-    h("div.content", {}, value.draw(others), omitted && h("p.body.muted", {}, `${omitted} not shown. Download the value to see all of it.`)),
-    h("div.body", {}, facts([["Written", modified > 0 ? moment(modified, others.length > 0) : "Not recorded"], ["TTL", ttl(sibling.expires)], ["Content type", h("span.data", {}, sibling.content_type ?? "None")]])),
+    [`${kind} · ${size(bytes.length)}`, h("button", { onclick: () => download(bytes) }, "Download")],
+    value.controls?.(),
+    h("div.content", {}, value.draw()),
+    h("div.body", {}, facts([["Written", written(modified, mode, others.length > 0)], ["TTL", compared(ttl)], ["Content type", type]])),
     actions && h("footer.actions", {}, actions),
   );
 }
 
 /** @implements {View} */
 export class KeyView {
-  title = "Key";
   tab = "buckets";
   needsRing = true;
   /** @type {Reading | undefined} */
@@ -90,115 +80,88 @@ export class KeyView {
   /** @type {Resolution | undefined} */
   resolution;
   wasSaved = false;
-  paging = { isReversed: false, page: 0 };
+  /** Counts the reads, so that a late one never replaces a newer. */
+  reads = 0;
 
-  /** @param {Bytes} bucket @param {Bytes} key */
-  constructor(bucket, key) {
+  /** @param {Bytes} bucket @param {Bytes} key @param {Paging} paging */
+  constructor(bucket, key, paging) {
     this.bucket = bucket;
     this.key = key;
+    this.paging = paging;
+    this.title = `${shortened(key)} · ${printable(bucket)}`;
   }
 
   async load() {
     // An open resolution keeps its reading: a newer context would overwrite siblings that the user has not seen.
-    const reading = this.resolution ? undefined : await read(this.bucket, this.key, this.paging);
-    if (!this.resolution) this.reading = reading;
+    if (this.resolution) return;
+    const number = ++this.reads;
+    const reading = await read(this.bucket, this.key, this);
+    if (number !== this.reads) return;
+    this.reading = reading;
     redraw();
+    revealMarks();
   }
 
-  /** @param {Resolution} [resolution] */
-  choose(resolution) {
-    Object.assign(this, { resolution, wasSaved: false });
-    redraw(resolution ? (resolution.draft === undefined ? "resolve" : "draft") : "main");
+  close() {
+    this.resolution?.close();
+    this.resolution = undefined;
   }
 
-  /** Returns the sibling whose expiry is to be written, unless the page is outdated. @param {Resolution} resolution @param {Reading} reading */
-  async check({ expiry }, reading) {
-    const { values = [], bucketTtl } = reading;
-    const { sibling } = values[expiry - 1];
-    reading.bucketTtl = await defaultTtl(this.bucket);
-    if (!sibling.expires && reading.bucketTtl !== bucketTtl) throw new Refused({ detail: "the bucket's TTL has changed", hint: "check the expiry above, and confirm again" });
-    const problem = obstacle(values, expiry, await onKey(this.bucket, this.key, { op: "get" }));
-    if (problem) throw new Refused(problem);
-    return sibling;
-  }
-
-  /** @param {Resolution} resolution @param {Reading} reading */
-  async save(resolution, reading) {
-    if (resolution.isSaving) return;
-    const { value, draft } = resolution;
-    const bytes = draft === undefined ? value.bytes : fromDraft(value, draft);
-    if (typeof bytes === "string") {
-      resolution.problem = () => notice("bad", bytes);
-      return redraw("draft");
-    }
-    Object.assign(resolution, { isSaving: true, problem: undefined });
+  goTo = (/** @type {Partial<Paging>} */ change) => {
+    const { isReversed, skip, find } = Object.assign(this.paging, change);
+    const place = { reversed: utf8(isReversed ? "on" : ""), skip: utf8(skip > 0 ? String(skip) : ""), find: utf8(find) };
     redraw();
-    let wasSent = false;
-    try {
-      const { expires } = await this.check(resolution, reading);
-      const expires_ms = expires && Date.parse(expires);
-      wasSent = true;
-      await onKey(this.bucket, this.key, { op: "put", value_b64: toBase64(bytes), context: reading.context, content_type: value.sibling.content_type, expires_ms });
-      Object.assign(this, { reading: await read(this.bucket, this.key, this.paging), resolution: undefined, wasSaved: true });
+    history.replaceState(history.state, "", link("key", { bucket: this.bucket, key: this.key, ...place }));
+  };
+
+  /** Choosing the same again leaves the form as the user has filled it. @param {Reading} reading @param {number} number @param {boolean} isEdited */
+  choose(reading, number, isEdited) {
+    const written = async () => {
+      Object.assign(this, { reading: await read(this.bucket, this.key, this), resolution: undefined, wasSaved: true });
       redraw("main");
-    } catch (error) {
-      const isUnknown = wasSent && (!(error instanceof Refused) || error.problem.may_be_stored || error.problem.code === "unavailable");
-      const what = isUnknown ? "The write failed but may have been stored; cancel and refresh to see" : "Nothing was written";
-      Object.assign(resolution, { isSaving: false, problem: () => failure(what, error) });
-      redraw();
+      revealMarks();
+    };
+    const cancel = () => {
+      this.close();
+      redraw("main");
+    };
+    const { bucket, key, resolution } = this;
+    if (resolution?.number !== number || (resolution.draft !== undefined) !== isEdited) {
+      this.close();
+      this.resolution = new Resolution({ bucket, key, values: [], ...reading }, number, isEdited, { written, cancel });
     }
+    Object.assign(this, { wasSaved: false, reads: this.reads + 1 });
+    redraw(isEdited ? "draft" : "resolve");
   }
 
-  /** @param {Resolution} resolution @param {Reading} reading */
-  resolver(resolution, reading) {
-    const { value, number, expiry, draft, problem, isSaving } = resolution;
-    const lifetimes = (reading.values ?? []).map(({ sibling }) => lifetime(sibling.expires, reading.bucketTtl));
-    const chooseExpiry = (/** @type {{ target: HTMLSelectElement }} */ event) => {
-      Object.assign(resolution, { expiry: Number(event.target.value), problem: undefined });
-      redraw();
-    };
-    const options = lifetimes.map((text, index) => h("option", { value: index + 1, selected: index + 1 === expiry }, `Sibling ${index + 1}: ${text}`));
-    const expiries = new Set(lifetimes).size > 1 && [h("label", { for: "expiry" }, "Expiry"), h("select", { id: "expiry", oninput: chooseExpiry }, options)];
-    const oninput = (/** @type {{ target: HTMLTextAreaElement }} */ event) => void (resolution.draft = event.target.value);
-    const editor = draft !== undefined && [
-      h("label", { for: "draft" }, isEditedAsHex(value) ? "New value, in hexadecimal" : "New value"),
-      h("textarea.mono", { id: "draft", rows: Math.min(20, Math.max(8, draft.split("\n").length)), spellcheck: "false", oninput }, draft),
-    ];
-    const form = h(
-      "form.body.stack",
-      { id: `resolution-${number}-${draft === undefined}`, onsubmit: submit(() => this.save(resolution, reading)) },
-      editor,
-      expiries,
-      h("p", {}, `${editor ? "This value" : `Sibling ${number}`} replaces all ${lifetimes.length} siblings, with the content type of sibling ${number}, and ${lifetimes[expiry - 1]}. This cannot be undone.`),
-      h("div.optional", {}, problem?.()),
-      h("div.actions", {}, h("button.primary", { id: "resolve" }, isSaving ? "Writing…" : "Resolve conflict"), h("button", { type: "button", onclick: () => this.choose() }, "Cancel")),
-    );
-    return card(editor ? `Edit sibling ${number}` : `Keep sibling ${number}`, null, form);
+  /** @param {Reading} reading @param {Value[]} values */
+  siblings(reading, values) {
+    const disabled = this.resolution !== undefined && this.resolution.stage !== "open";
+    return values.map((value, index) => {
+      const number = index + 1;
+      const keep = h("button", { "aria-label": `Keep sibling ${number}`, disabled, onclick: () => this.choose(reading, number, false) }, "Keep this value");
+      const edit = h("button", { "aria-label": `Edit sibling ${number}`, disabled, onclick: () => this.choose(reading, number, true) }, "Edit…");
+      const element = valueCard(`Sibling ${number}`, value, reading, reading.mayWrite && [keep, edit]);
+      element.ariaCurrent = this.resolution?.number === number ? "true" : null;
+      return element;
+    });
   }
 
   /** @param {Reading} reading */
   values(reading) {
     const { values, mayWrite, error } = reading;
-    if (!values) return [failure("Cannot read the key", error)];
+    if (!values) return [failure(this.wasSaved ? "Your value was written, but the key cannot be read now" : "Cannot read the key", error)];
     const saved = this.wasSaved && (values.length > 1 ? notice("warn", "Your value was written, but another write arrived meanwhile.") : notice("good", "The conflict is resolved."));
-    if (values.length === 0 && reading.lacksOwners) return [notice("bad", h("strong", {}, "No owner of this key responded. "), "It is unknown whether the key has a value.")];
-    const stale = reading.lacksOwners && notice("warn", h("strong", {}, "No owner of this key responded. "), "This comes from fallback replicas and may be outdated.");
+    if (values.length === 0 && reading.lacksOwners) return [notice("bad", h("strong", {}, "Too few owners of this key responded. "), "It is unknown whether the key has a value.")];
+    const stale = reading.lacksOwners && notice("warn", h("strong", {}, "Too few owners of this key responded. "), "Fallback replicas stood in, so this may be outdated.");
     if (values.length === 0) return [notice("idle", "This key has no value. It was never written, was deleted or has expired.")];
-    if (values.length === 1) return [stale, saved, valueCard("Value", values[0], [], null)];
-    const cards = values.map((value, index) => {
-      const number = index + 1;
-      const keep = h("button", { "aria-label": `Keep sibling ${number}`, onclick: () => this.choose({ value, number, expiry: number }) }, "Keep this value");
-      const edit = h("button", { "aria-label": `Edit sibling ${number}`, onclick: () => this.choose({ value, number, expiry: number, draft: toDraft(value) }) }, "Edit…");
-      const element = valueCard(`Sibling ${number}`, value, values.filter((other) => other !== value), mayWrite && [keep, edit]);
-      element.ariaCurrent = this.resolution?.number === number ? "true" : null;
-      return element;
-    });
+    if (values.length === 1) return [stale, saved, valueCard("Value", values[0], reading, null)];
     const way = mayWrite ? "Keep one of them, or edit one to merge them." : "You may not write to this bucket, so you cannot resolve this.";
     return [
       stale,
       saved || notice("warn", h("strong", {}, `${values.length} concurrent writes. `), `None of the writers had seen the others' values, so all are kept. Differences are marked. ${way}`),
-      h("div.siblings", {}, cards),
-      this.resolution && this.resolver(this.resolution, reading),
+      h("div.siblings", {}, this.siblings(reading, values)),
+      this.resolution?.draw(),
     ];
   }
 

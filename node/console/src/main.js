@@ -6,9 +6,11 @@
 import { Refused, call, failure, token } from "./api.js";
 import { bucket, buckets } from "./buckets.js";
 import { POLL, nameOf, readCluster } from "./cluster.js";
-import { badge, h, icon, patch, sentence } from "./dom.js";
+import { badge, h, icon, patch } from "./dom.js";
 import { asText, duration, fromUrl } from "./format.js";
 import { KeyView } from "./key.js";
+import { arrive, keepingScroll } from "./memory.js";
+import { message, nodeNames, sentence, shortId } from "./messages.js";
 import { VERDICTS, overview } from "./overview.js";
 import { ring } from "./ring.js";
 import { rejection, signInForm, switchTo } from "./session.js";
@@ -20,6 +22,7 @@ import { diagnosis } from "./top.js";
  * @property {string} [tab] the entry of the navigation that it belongs to
  * @property {boolean} [needsRing]
  * @property {() => unknown} [load] reads what the view shows of buckets and keys; only then does it need access to data
+ * @property {() => void} [close] stops what it has under way, when the user leaves
  * @property {(cluster: Cluster) => Child[]} draw
  */
 
@@ -41,10 +44,11 @@ function route() {
   const [path, query = ""] = location.hash.slice(2).split("?");
   const given = new Map(query.split("&").map((pair) => [pair.split("=", 1)[0], pair.slice(pair.indexOf("=") + 1)]));
   const bytes = (/** @type {string} */ name) => fromUrl(given.get(name) ?? "");
+  const text = (/** @type {string} */ name) => asText(bytes(name)) ?? "";
   if (path === "ring") return ring(given.get("node") ?? "");
   if (path === "buckets") return buckets();
-  if (path === "bucket") return bucket(bytes("bucket"), { prefix: bytes("prefix"), conflicts: bytes("conflicts").length > 0 }, asText(bytes("cursor")) ?? "");
-  if (path === "key") return new KeyView(bytes("bucket"), bytes("key"));
+  if (path === "bucket") return bucket(bytes("bucket"), { prefix: bytes("prefix"), conflicts: bytes("conflicts").length > 0 }, text("cursor"));
+  if (path === "key") return new KeyView(bytes("bucket"), bytes("key"), { isReversed: text("reversed") !== "", skip: Math.max(0, parseInt(text("skip")) || 0), find: text("find") });
   if (path === "top") return diagnosis();
   if (path === "sign-in") return { title: "Sign in", draw: () => [signInForm("Sign in", "Enter the admin token or a user's token.")] };
   return overview();
@@ -69,6 +73,8 @@ async function poll() {
     return switchTo();
   }
   now = next;
+  nodeNames.clear();
+  if (next.cluster) for (const { id } of next.cluster.status.nodes) nodeNames.set(shortId(id), nameOf(next.cluster, id));
   if (now.cluster) lastResponse = { at: Date.now(), node: nameOf(now.cluster, now.cluster.status.answeredBy) };
   else isLoaded = false;
   timer = setTimeout(poll, POLL_EVERY_MS);
@@ -95,7 +101,7 @@ function content() {
   if (!cluster) return [signInForm("This cluster is locked", token.get() ? `${me.user} may not view the cluster.` : "Enter the admin token, or the token of a user who may view the cluster.")];
   if (view.load && me.dataRefused) {
     const { detail, hint } = me.dataRefused;
-    return [signInForm("Sign in to see data", [`Refused: ${detail}. `, sentence(hint)])];
+    return [signInForm("Sign in to see data", ["Refused: ", message(detail), ". ", sentence(hint)])];
   }
   return view.draw(cluster);
 }
@@ -131,7 +137,7 @@ function header() {
 
 function draw() {
   const app = /** @type {HTMLElement} */ (document.getElementById("app"));
-  patch(app, h("div", {}, header(), h("main", { id: "main", tabindex: -1 }, h("div.stack", { id: `view-${view.title}` }, ...content()))));
+  keepingScroll(() => patch(app, h("div", {}, header(), h("main", { id: "main", tabindex: -1 }, h("div.stack", { id: `view-${view.title}` }, ...content())))));
   document.title = [view.title, now.cluster?.status.cluster?.clusterName, "Kvasir"].filter(Boolean).join(" · ");
   if (!isLoaded && now.cluster && !now.me?.dataRefused) {
     isLoaded = true;
@@ -140,6 +146,7 @@ function draw() {
 }
 
 function open() {
+  view.close?.();
   [view, isLoaded] = [route(), false];
   draw();
   for (const form of document.forms) form.reset();
@@ -149,13 +156,13 @@ function open() {
 addEventListener("redraw", draw);
 addEventListener("refresh", poll);
 addEventListener("hashchange", () => {
+  arrive();
   open();
-  scrollTo(0, 0);
   if (document.activeElement?.tagName !== "INPUT") document.getElementById("main")?.focus({ preventScroll: true });
 });
 addEventListener("session", () => {
   now = {};
-  if (location.hash === "#/sign-in") history.replaceState(null, "", "#/");
+  if (location.hash === "#/sign-in") history.replaceState(history.state, "", "#/");
   open();
 });
 document.addEventListener("visibilitychange", () => {
@@ -164,4 +171,5 @@ document.addEventListener("visibilitychange", () => {
   poll();
 });
 setTheme(localStorage.getItem(THEME));
+arrive();
 open();

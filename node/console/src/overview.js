@@ -5,9 +5,10 @@
 /** @import { View } from "./main.js" */
 /** @import { Datacenter } from "./schema.js" */
 import { chart } from "./chart.js";
-import { byUrgency, charts, datacenterState, names, nodeState, role } from "./cluster.js";
-import { badge, card, h, icon, redraw, sentence, table } from "./dom.js";
+import { byUrgency, chartStep, datacenterState, names, nodeState, role } from "./cluster.js";
+import { badge, card, h, icon, redraw, table } from "./dom.js";
 import { count, duration, percent, plural, size } from "./format.js";
+import { sentence, shortId } from "./messages.js";
 import { operations } from "./progress.js";
 
 const FIRST_NODES = 12;
@@ -126,7 +127,7 @@ function load({ status, activity: { points, stepMs, nodes } }) {
   /** @type {(step: number, label: string) => HTMLElement} */
   const range = (step, label) => {
     const onclick = () => {
-      charts.step = step;
+      chartStep.set(step);
       dispatchEvent(new Event("refresh"));
     };
     return h("button", { "aria-pressed": String(stepMs === step * 1000), onclick }, label);
@@ -157,7 +158,7 @@ function volume({ activity }) {
 function row({ status }, node) {
   const { activity } = node;
   return [
-    [h("a.name", { href: `#/ring?node=${node.id}` }, node.name), h("span.sub.mono.wide", {}, `${node.id.slice(0, 8)} · ${node.http}`)],
+    [h("a.name", { href: `#/ring?node=${node.id}` }, node.name), h("span.sub.mono", {}, shortId(node.id), h("span.wide", {}, ` · ${node.http}`))],
     [badge(...nodeState(node)), node.forMs !== undefined && h("span.since.muted.wide", {}, `for ${duration(node.forMs)}`)],
     [status.datacenters && node.datacenter, node.zone].filter(Boolean).join(" / ") || "–",
     node.version || "–",

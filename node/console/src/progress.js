@@ -6,6 +6,7 @@
 import { nameOf, names } from "./cluster.js";
 import { badge, card, h } from "./dom.js";
 import { count, duration, plural, size } from "./format.js";
+import { message } from "./messages.js";
 
 /** @type {Record<Operation["state"], [Tone, string]>} */
 const STATES = {
@@ -31,14 +32,14 @@ function task(title, state, progress, ...notes) {
 }
 
 /** @type {(cluster: Cluster, operation: Operation) => HTMLElement} */
-function operation(cluster, { request, state, movesDone, movesTotal, movedBytes, cancelling, message }) {
+function operation(cluster, { request, state, movesDone, movesTotal, movedBytes, cancelling, message: note }) {
   const subject = request.replaces ?? request.node;
   return task(
     `${request.kind[0].toUpperCase()}${request.kind.slice(1)} ${subject ? nameOf(cluster, subject) : ""}`,
     cancelling ? ["warn", "Cancelling"] : STATES[state],
     state === "running" ? [movesDone, movesTotal] : null,
     movesTotal > 0 && `${count(movesDone)} of ${plural(movesTotal, "replica")} moved, ${size(movedBytes)}`,
-    message,
+    note && message(note),
   );
 }
 
@@ -86,7 +87,7 @@ function handoff(cluster) {
     down.length > 0 ? null : [backlogPeak - left, backlogPeak],
     `${held.filter(Boolean).join(" and ") || "An unknown number"} left on ${names(all)}.`,
     down.length > 0 && `Writes for ${names(down)} are delivered on return.`,
-    failed.map((node) => `${node.name}: ${node.failure}`)[0],
+    failed.length > 0 && [`${failed[0].name}: `, message(failed[0].failure)],
   );
 }
 

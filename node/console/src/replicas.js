@@ -3,9 +3,10 @@
 /** @import { Cluster } from "./cluster.js" */
 /** @import { Child } from "./dom.js" */
 /** @import { Owner, Owners, StoredSibling } from "./schema.js" */
-import { nameOf } from "./cluster.js";
+import { nameAndId } from "./cluster.js";
 import { badge, card, facts, h, table } from "./dom.js";
 import { asText, count, fromBase64, percent, printable, size } from "./format.js";
+import { message } from "./messages.js";
 import { ringDrawing } from "./ring-drawing.js";
 import { swatch } from "./ring.js";
 
@@ -41,7 +42,7 @@ function stored({ tombstone, expiresMs, valueBytes, previewBase64, partBase64, i
 
 /** @type {(owner: Owner, all: Owner[]) => Child[]} */
 function holds({ replica, failure }, all) {
-  if (!replica) return [badge("bad", "No response"), h("span.muted", {}, failure), "–"];
+  if (!replica) return [badge("bad", "No response"), h("span.muted", {}, message(failure)), "–"];
   const responded = all.filter((other) => other.replica);
   const alike = responded.filter((other) => other.replica?.digest === replica.digest).length;
   const state = alike === responded.length ? badge("good", responded.length > 1 ? "In sync" : "Responded")
@@ -59,7 +60,7 @@ export function replicas(cluster, { owners }) {
   const who = (/** @type {Owner} */ { node }) => {
     const member = cluster.nodes.get(node);
     const datacenter = cluster.status.datacenters && h("span.muted", {}, member?.datacenter);
-    return h("span.who", {}, swatch(cluster, member), h("span.name", {}, nameOf(cluster, node)), datacenter);
+    return h("span.who", {}, swatch(cluster, member), nameAndId(cluster, node), datacenter);
   };
   if (owners.every((owner) => !owner.replica && !owner.failure)) {
     const why = h("p.body.muted", {}, "Seeing what each replica holds needs the admin token or ", h("code", {}, "cluster: operate"), ".");

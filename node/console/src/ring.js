@@ -2,7 +2,7 @@
 
 /** @import { Cluster, Member, Replica } from "./cluster.js" */
 /** @import { View } from "./main.js" */
-import { byDatacenter, byUrgency, nameOf, nodeState, partitionState, role } from "./cluster.js";
+import { byDatacenter, byUrgency, nameAndId, nameOf, nodeState, partitionState, role } from "./cluster.js";
 import { badge, card, h, notice, redraw, svg } from "./dom.js";
 import { count, percent, plural } from "./format.js";
 import { maintenance, operations } from "./progress.js";
@@ -107,7 +107,7 @@ function owners(cluster, selection) {
     return h(
       "button.owner",
       { "aria-pressed": String(selection.node === node.id), onclick },
-      h("span.who", {}, swatch(cluster, node), h("span.name", {}, node.name), state[0] !== "good" && badge(...state)),
+      h("span.who", {}, swatch(cluster, node), nameAndId(cluster, node.id), state[0] !== "good" && badge(...state)),
       svg(`svg.strip.owner${isLarge ? 0 : node.index}`, { viewBox, preserveAspectRatio: "none", "aria-hidden": "true" }, svg("path", { d: paths.get(node.id) })),
       h("span.num", {}, percent(node.owned)),
     );

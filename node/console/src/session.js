@@ -3,6 +3,7 @@
 /** @import { Child } from "./dom.js" */
 import { Refused, call, failure, token } from "./api.js";
 import { h, icon, notice, redraw, submit } from "./dom.js";
+import { forgetNotes } from "./memory.js";
 
 /** Why the last token was not accepted. @type {{ error?: unknown }} */
 export const rejection = {};
@@ -11,6 +12,7 @@ export const rejection = {};
 export function switchTo(next) {
   if (next) token.set(next);
   else token.forget();
+  forgetNotes();
   dispatchEvent(new Event("session"));
 }
 

@@ -5,9 +5,10 @@
 /** @import { View } from "./main.js" */
 /** @import { KeyName, SlowRequest, Top, TopNode } from "./schema.js" */
 import { call, failure } from "./api.js";
-import { nameOf } from "./cluster.js";
+import { nameAndId, nameOf } from "./cluster.js";
 import { badge, card, h, redraw, table } from "./dom.js";
 import { count, duration, fromBase64, link, moment, percent, printable, shortened, size, utf8 } from "./format.js";
+import { message } from "./messages.js";
 
 /** A smaller share of a request's time is not worth naming. */
 const SHARE_MIN = 0.05;
@@ -24,8 +25,8 @@ function keyCell({ bucket = "", bucketBase64, key = "", keyBase64 }) {
 
 /** @type {(cluster: Cluster, node: TopNode) => Child[]} */
 function nodeRow(cluster, { id, roundTripMs, slow, requests, failure }) {
-  const state = failure ? [badge("bad", "No report"), h("span.since.muted", {}, failure)] : slow ? badge("warn", "Slow") : badge("good", "OK");
-  return [h("span.name", {}, nameOf(cluster, id)), state, roundTripMs === null ? "–" : millis(roundTripMs), failure ? "–" : count(requests)];
+  const state = failure ? [badge("bad", "No report"), h("span.since.muted", {}, message(failure))] : slow ? badge("warn", "Slow") : badge("good", "OK");
+  return [nameAndId(cluster, id), state, roundTripMs === null ? "–" : millis(roundTripMs), failure ? "–" : count(requests)];
 }
 
 /** @type {(cluster: Cluster, request: SlowRequest) => Child[]} */

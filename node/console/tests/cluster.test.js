@@ -54,12 +54,15 @@ onPage("a killed node appears as down, with advice, hints and marks on the ring"
   const viewport = page.viewportSize();
   await page.setViewportSize({ width: 390, height: 800 });
   assert.ok(await page.locator("header .live").isVisible(), "a phone shows the verdict too");
+  const id = (await cluster.status()).nodes.find((node) => node.machine === "dev-2").id.slice(0, 8);
+  await shows(page, "#verdict", `dev-2 (${id}) is down`);
+  assert.match(await page.locator("tr", { hasText: "Down" }).innerText(), new RegExp(`dev-2\\s+${id}`), "and a node's name with its ID");
   await page.setViewportSize(viewport);
   await shows(page, ".card", "Without 1 node that did not respond");
   await cluster.put([{ key: "missed", value: "v" }], { w: "quorum" });
   await page.show(keyView("default", "missed"));
-  await shows(page, "tr", /dev-2No response/);
-  await shows(page, "tr", /dev-1In sync/);
+  await shows(page, "tr", `dev-2${id}No response`);
+  await shows(page, "tr", /dev-1\w{8}In sync/);
   await page.show("ring");
   await shows(page, "#legend", "64 under-replicated");
   await page.locator("#dial .mark.warn").waitFor();
@@ -79,10 +82,10 @@ onPage("a join shows progress and ends", async (page) => {
     cluster.type("add", /is done/),
     shows(page, "#operations", /Join dev-3Running[1-9]\d* of \d+ replicas moved/),
     page.locator("#dial .mark.busy").waitFor(),
-    shows(page, ".owner", /dev-3Joining/),
+    shows(page, ".owner", /dev-3\w{8}Joining/),
   ]);
   await shows(page, "#operations", /Join dev-3Done(\d+) of \1 replicas moved/);
-  await shows(page, ".owner", /dev-3[1-9]\d\.\d%/);
+  await shows(page, ".owner", /dev-3\w{8}[1-9]\d\.\d%/);
   await shows(page, "#legend", /quorum0 moving/);
 });
 

@@ -142,7 +142,7 @@ onPage("JSON, collections and counters are shown as what they are", async (page)
   for (const [key, kind, cells] of [
     ["hash", "Hash of 2 fields", ["name", "Ada", "photo", "\\xff"]],
     ["set", "Set of 1 member", ["red"]],
-    ["zset", "Sorted set of 2 members", ["a", "1.5", "b", "inf"]],
+    ["zset", "Sorted set of 2 members", ["0", "a", "1.5", "1", "b", "inf"]],
     ["list", "List of 2 items", ["0", "y", "1", "x"]],
   ]) {
     await page.show(keyView("redis-0", key));
@@ -175,7 +175,7 @@ onPage("conflicts are found among thousands of keys, and their differences are m
   await shows(page, "footer", /^1 key, end of the list/);
   await page.getByRole("link", { name: "7", exact: true }).click();
   await shows(page, ".siblings .card", /Newest.*eggs/s);
-  assert.deepEqual(await page.locator("mark").allTextContents(), ['    "eggs"']);
+  assert.deepEqual(await page.locator("mark").allTextContents(), [',\n    "eggs"']);
   await ofSibling(page, "eggs", /Edit/).click();
   await shows(page, ".card[aria-current]", "eggs");
   const draft = await page.inputValue("#draft");
@@ -240,7 +240,7 @@ onPage("a long collection is paged from either end", async (page) => {
   await fetch(`${cluster.http(0)}/v1/buckets/redis-0`, { method: "PUT", body: '{"mode": "redis"}' });
   const names = Array.from({ length: 300 }, (_, number) => `p${number}`);
   for (const [type, value, [forward, backward], [first, last]] of [
-    ["zset", names.map((name, score) => [name, score]), ["Lowest first", "Highest first"], [/^p00$/, /^p299299$/]],
+    ["zset", names.map((name, score) => [name, score]), ["Lowest first", "Highest first"], [/^(0|299)p00$/, /^0p299299$/]],
     ["list", names, ["Head first", "Tail first"], [/^0p0$/, /^299p299$/]],
     ["set", names, ["Ascending", "Descending"], [/^p0$/, /^p99$/]],
   ]) {

@@ -29,7 +29,7 @@ onPage("the ring and a key's replicas are grouped by data center", async (page) 
   await page.press("#dial", "ArrowRight");
   await shows(page, "#partition", /dc1(.dev-[02]){2}dc2(.dev-[13]){2}/);
   await page.show(keyView("default", "cart"));
-  for (const node of [0, 1, 2, 3]) await shows(page, "tr", `dev-${node}dc${1 + (node % 2)}In sync`);
+  for (const node of [0, 1, 2, 3]) await shows(page, "tr", new RegExp(`dev-${node}\\w{8}dc${1 + (node % 2)}In sync`));
 });
 
 onPage("a witness is shown as one", async (page) => {

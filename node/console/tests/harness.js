@@ -83,7 +83,9 @@ export async function openPage(browser, url, options = {}) {
   if (process.env.CONSOLE_FROM_DISK) {
     await page.route(`${url}*`, async (route) => {
       const name = route.request().url().slice(url.length) || "index.html";
-      await route.fulfill({ response: await route.fetch(), body: await readFile(new URL(`../src/${name}`, import.meta.url)) });
+      // The binary gives the headers, and may lack a new script.
+      const response = await route.fetch(name.endsWith(".js") ? { url: `${url}main.js` } : {});
+      await route.fulfill({ response, body: await readFile(new URL(`../src/${name}`, import.meta.url)) });
     });
   }
   return page;
@@ -106,14 +108,17 @@ export async function withPage(browser, url, body, expected = /$^/) {
 /** Waits until something that matches the selector has this text. */
 export const shows = (page, selector, hasText) => page.locator(selector, { hasText }).first().waitFor();
 
-/** Waits until the overview shows the node's own advice. Numbers are left out, since it may name a duration. */
+/** Waits until the overview shows the node's own advice, but for the names that it adds. Numbers are left out, since it may name a duration. */
 export function showsNextStep(page, cluster) {
   const letters = (text) => text.toLowerCase().replace(/[^a-z]/g, "");
   return until(() => "the node's advice", async () => {
     const { next } = await cluster.status();
-    return next && letters(await page.innerText("#verdict")).includes(letters(next.text + (next.command ?? "")));
+    return next && letters((await page.innerText("#verdict")).replace(/\S+ \(([0-9a-f]{8})\)/g, "$1")).includes(letters(next.text + (next.command ?? "")));
   });
 }
+
+/** An error of the node, for a test to answer with. */
+export const refusal = { status: 503, code: "any_code", detail: "too few owners responded for `r=quorum`", hint: "run `kvasir status`" };
 
 export const press = (page, name) => page.getByRole("button", { name, exact: true }).click();
 

@@ -36,11 +36,13 @@ async function fill() {
   await cluster.put(Array.from({ length: 900 }, (_, number) => ({ bucket: "sessions", key: `session/${number}`, value: "v".repeat(number * 2) })));
   await cluster.put([cart("milk"), { bucket: "carts", key: "cart/7", value: "tea" }]);
   await cluster.put([cart("bread", "eggs")]);
+  for (const end of ["alice pays bob", "bob pays alice \n"]) await cluster.put([{ key: "ledger", value: `${"carol pays dave\n".repeat(3000)}${end}` }]);
   const hash = JSON.stringify({ type: "hash", value: { name: "Ada Lovelace", plan: "team", visits: "1815", avatar: { base64: "/9j/4A==" } } });
   const scores = JSON.stringify({ type: "zset", value: Array.from({ length: 500 }, (_, number) => [`player:${number}`, (number * 7919) % 10007]) });
   await cluster.put([
     { bucket: "redis-0", key: "leaderboard", value: scores, content_type: "application/vnd.kvasir.parts+json" },
     { bucket: "redis-0", key: "user:1", value: hash, content_type: "application/vnd.kvasir.parts+json" },
+    { bucket: "redis-0", key: "profile", value: JSON.stringify({ type: "hash", value: { 10: "ten", 9: "nine", "notification-settings:weekly-digest": "on", biography: "She wrote the first program. ".repeat(50) } }), content_type: "application/vnd.kvasir.parts+json" },
     { key: "logo.png", value_b64: "iVBORw0KGgoAAAANSUhEUgAAAAEAAAABCAYAAAAfFcSJAAAADUlEQVR42mP8z8BQDwAEhQGAhKmMIQ==", content_type: "image/png" },
   ]);
 }
@@ -77,6 +79,10 @@ try {
   await shoot("conflict", keyView("carts", "cart/42"), "Sibling 2", { after: (page) => press(page, "Edit sibling 1") });
   await shoot("hash", keyView("redis-0", "user:1"), "Position");
   await shoot("leaderboard", keyView("redis-0", "leaderboard"), "Position", { after: (page) => press(page, "Highest first") });
+  await shoot("search", `${keyView("redis-0", "leaderboard")}&find=player:4`, "Position");
+  await shoot("long-hash", keyView("redis-0", "profile"), "Position");
+  await shoot("long-conflict", keyView("default", "ledger"), "Position");
+  await shoot("top", "top", "Slow requests");
   await shoot("sign-in", "sign-in", "Token");
   for (const [name, isDegraded] of [["large", false], ["large-degraded", true]]) {
     const before = (page) => mockLargeCluster(page, isDegraded);

@@ -30,9 +30,9 @@ test("kvasir top names all three", async () => {
 
 test("the console names all three, and links to the keys", () =>
   withPage(browser, cluster.url, async (page) => {
-    const { machine } = await delayed();
+    const { machine, id } = await delayed();
     await page.show("top");
-    await shows(page, "[aria-label=Nodes] tr", `${machine}Slow`);
+    await shows(page, "[aria-label=Nodes] tr", `${machine}${id.slice(0, 8)}Slow`);
     await shows(page, "[aria-label='Hottest keys'] a", "<b>hot</b>\\x1b[31m");
     await shows(page, "[aria-label='Slow requests'] td", `Peer ${machine}`);
     assert.doesNotMatch(await page.innerText("main"), /secret/);
