@@ -65,6 +65,8 @@ pub enum Bug {
     RankAsTime,
     /// A relative TTL counts from when its command was received.
     TtlFromReceipt,
+    /// Each node goes by its own wall clock instead of the cluster time.
+    OwnClock,
     /// A timeout counts from when a request is read, however long it has waited.
     RunLate,
     /// A transaction that reads a key and then deletes it merges, instead of being atomic.

@@ -75,7 +75,7 @@ pub enum FrameAction {
 
 /// The clocks that tokio does not provide.
 pub trait Clock: Send + Sync {
-    /// Unix time in milliseconds. For expiry and hybrid timestamps, never to decide causal order.
+    /// Unix time in milliseconds. Data goes by the cluster time, to which this is one input.
     fn wall_ms(&self) -> u64;
 
     /// Unix time in microseconds, as far as the clock resolves them.

@@ -194,6 +194,16 @@ groups:
         annotations:
           summary: 'the disk of {{ $labels.pod }} is full'
           description: 'New values are stored only on the other nodes, with one replica fewer. Enlarge the volumes (`spec.storage.size` on Kubernetes) or add nodes; the missing replicas are then repaired automatically.'
+      - alert: KvasirClockWrong
+        expr: |-
+          max by (pod) (abs(kvasir_clock_offset_seconds{namespace="default",kvasir_dev_cluster="kvasir"})) > 0.5
+        for: 5m
+        labels:
+          severity: warning
+          cluster: "default/kvasir"
+        annotations:
+          summary: 'the clock of {{ $labels.pod }} is {{ $value | humanizeDuration }} off the cluster time'
+          description: 'Synchronize the clock of its machine. TTLs and locks are unaffected only while the wrong clocks are a minority.'
       # The backlog falls with each scan and rises in between, so its hourly minimum is compared.
       - alert: KvasirReclaimBacklogGrowing
         expr: |-

@@ -48,6 +48,7 @@ impl Status {
             given_up,
             changed_location,
             shared_machine,
+            wrong_clock,
         ];
         steps.into_iter().find_map(|step| step(self))
     }
@@ -277,6 +278,22 @@ fn shared_machine(status: &Status) -> Option<Advice> {
     let shared = status.shared_machines.first()?;
     let (node, machine) = (short_id(*shared.nodes.last()?), &shared.machine);
     Some(say(format!("move node {node} from {machine} to a machine of its own")))
+}
+
+fn wrong_clock(status: &Status) -> Option<Advice> {
+    let wrong = status.nodes.iter().filter_map(|node| {
+        let ahead_ms = *status.wrong_clocks.get(&node.id)?;
+        let side = if ahead_ms > 0 { "ahead" } else { "behind" };
+        let seconds = ahead_ms.unsigned_abs() as f64 / 1_000.0;
+        Some(format!("node {} on {} is {seconds:.1} s {side}", short_id(node.id), node.machine))
+    });
+    let wrong = Vec::from_iter(wrong).join(", ");
+    (!wrong.is_empty()).then(|| {
+        say(format!(
+            "synchronize the clocks (see `timedatectl`): {wrong}; the cluster time ignores wrong \
+             clocks only while they are a minority"
+        ))
+    })
 }
 
 /// Returns the advice for a responding node that belongs to no cluster.

@@ -66,6 +66,7 @@ impl StatusInputs<'_> {
             access: None,
             feature_level: None,
             cut_off: false,
+            wrong_clocks: BTreeMap::new(),
             datacenters,
             losses,
             next: None,

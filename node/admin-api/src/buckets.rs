@@ -42,6 +42,9 @@ pub struct BucketList {
     /// How many owners of each partition are up. Empty while every partition has a majority.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub owners_up: Vec<u32>,
+    /// A number above the fencing numbers so far, for backups. Since feature level 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence_floor_us: Option<u64>,
 }
 
 /// Response of `POST /v1/buckets/{bucket}/clear`.
@@ -90,6 +93,7 @@ impl BucketList {
             cluster,
             restores: document.restores.clone(),
             owners_up: Vec::new(),
+            fence_floor_us: None,
         }
     }
 

@@ -49,6 +49,9 @@ pub struct Status {
     /// Whether the responding node is not ready because it has lost its peers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut_off: bool,
+    /// How many milliseconds each wrong clock is ahead of the cluster time, or behind if negative.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub wrong_clocks: BTreeMap<NodeId, i64>,
     /// Empty unless the members are in several data centers.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub datacenters: Vec<DatacenterStatus>,

@@ -242,6 +242,7 @@ fn status() -> Status {
         access: None,
         feature_level: None,
         cut_off: false,
+        wrong_clocks: Default::default(),
         nodes: vec![NodeStatus {
             usage: None,
             id: node(1),

@@ -10,6 +10,7 @@
 //! - [`redis`] for the Redis data types, and [`collection`] for how large ones are kept.
 //! - [`ring`] and [`consensus`] for data placement, and how members agree on it.
 //! - [`gossip`] for membership and failure detection.
+//! - [`cluster_time`] for the time on which members agree.
 //! - [`quorum`] for consistency levels.
 //! - [`list`] and [`usage`] for listing and counting the keys of a bucket.
 //! - [`merkle`] for anti-entropy.
@@ -19,6 +20,7 @@
 
 pub mod access;
 pub mod atomic;
+pub mod cluster_time;
 pub mod collection;
 pub mod consensus;
 pub mod date;

@@ -90,11 +90,15 @@ fn plan_restore(
     id: u64,
     lock: Option<&RestoreLock>,
 ) -> Result<DeclareOutcome, ChangeError> {
-    let restores = newest.restores.with_lock(newest.epoch, id, lock)?;
+    let mut lock = lock.cloned();
+    let floor_us = lock.as_mut().and_then(|lock| lock.fence_floor_us.take()).unwrap_or(0);
+    let restores = newest.restores.with_lock(newest.epoch, id, lock.as_ref())?;
     if restores == newest.restores {
         return Ok(DeclareOutcome::Unchanged);
     }
-    Ok(DeclareOutcome::Child(Box::new(Document { restores, ..newest.child() })))
+    Ok(DeclareOutcome::Child(Box::new(
+        Document { restores, ..newest.child() }.with_fence_floor(floor_us),
+    )))
 }
 
 /// Returns the mode for a bucket that is a Redis database and has no entry yet. Otherwise changing

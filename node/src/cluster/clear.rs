@@ -40,6 +40,7 @@ pub(super) async fn clear_bucket(
         newest.restores.admit(newest.epoch, bucket.as_bytes(), None)?;
         let child = announced.and_then(|_| newest.with_bucket_cleared(bucket));
         let child = child
+            .map(|child| child.with_fence_floor(control.replica.clock().fence_floor_us()))
             .unwrap_or_else(|| newest.with_clear_announced(control.rng.borrow_mut().next_u32()));
         match ballots::propose(control, SealedDocument::new(child)).await {
             Ok(chosen) if chosen.announces_clear() => announced = announced.or(Some(chosen.epoch)),

@@ -10,7 +10,9 @@ use std::time::Duration;
 use kvasir_core::consensus::Acceptor;
 use kvasir_core::gossip::{DocumentId, Gossip};
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{FeatureLevel, Handovers, LevelSupport, Partition, SealedDocument};
+use kvasir_core::ring::{
+    Document, FeatureLevel, Handovers, LevelSupport, Partition, SealedDocument,
+};
 use rand::rngs::SmallRng;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -21,6 +23,7 @@ use super::isolation::Isolation;
 use super::not_serving::NotServingReason;
 use super::stale_data::StaleData;
 use super::tenures::Tenures;
+use super::timekeeping::Timekeeping;
 use crate::peer::{LocalHello, Peers};
 use crate::replica::{FormedCluster, HintStore, MoveTracker, Replica, SharedView};
 use crate::small_files::SmallFileError;
@@ -64,6 +67,7 @@ pub struct Control {
     /// Whether gossip has supplied the members' addresses.
     pub discovery: Discovery,
     pub isolation: RefCell<Isolation>,
+    pub timekeeping: RefCell<Timekeeping>,
     /// The local data that must not be used, for example after the volume was rolled back.
     pub stale_data: StaleData,
     /// Partitions that admit no requests, because their data is being dropped for a rebuild.
@@ -110,6 +114,25 @@ impl Control {
 
     pub fn newest(&self) -> Option<SealedDocument> {
         self.formed.borrow().as_ref().map(|f| f.ring.sealed().clone())
+    }
+
+    /// Returns the addresses of the other members that are up.
+    pub(super) fn peers_up(&self, document: &Document) -> BTreeMap<NodeId, String> {
+        let gossip = self.gossip.borrow();
+        let up = gossip.contacts().filter(|contact| contact.status.is_up());
+        up.map(|contact| contact.profile)
+            .filter(|peer| peer.id != self.identity.node && document.members.contains_key(&peer.id))
+            .map(|peer| (peer.id, peer.addresses.peer.clone()))
+            .collect()
+    }
+
+    /// Whether this node must not serve, because it has no agreed time and may yet get it.
+    pub(super) fn awaits_time(&self, document: &Document) -> bool {
+        let (clock, mut state) = (self.replica.clock(), self.timekeeping.borrow_mut());
+        state.has_served |= clock.is_local();
+        !state.has_served
+            && !clock.is_settled()
+            && state.awaits(self.peers_up(document).into_keys(), self.now_ms())
     }
 
     /// Records the volume's free space. Runs every second, and while a full disk blocks a write.

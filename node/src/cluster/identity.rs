@@ -20,9 +20,17 @@ pub const MARKS_FILE: &str = "marks";
 /// The file that records the replicas that this node is handing over or has handed over.
 pub const HANDOVERS_FILE: &str = "handovers";
 pub const GENERATION_FILE: &str = "generation";
+pub const FENCES_FILE: &str = "fences";
 /// All files that the control thread keeps in the data directory.
-pub const FILES: [&str; 6] =
-    [FILE, MARKS_FILE, HANDOVERS_FILE, GENERATION_FILE, stale_data::FILE, tenures::FILE];
+pub const FILES: [&str; 7] = [
+    FILE,
+    MARKS_FILE,
+    HANDOVERS_FILE,
+    GENERATION_FILE,
+    FENCES_FILE,
+    stale_data::FILE,
+    tenures::FILE,
+];
 
 /// The identity of one boot of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

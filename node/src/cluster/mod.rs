@@ -30,6 +30,8 @@ pub mod stale_data;
 mod survivor;
 mod tenure_start;
 pub mod tenures;
+pub mod time;
+mod timekeeping;
 
 pub use buckets::initial_mode;
 pub use changes::Changes;

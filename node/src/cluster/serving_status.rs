@@ -19,7 +19,7 @@ pub fn not_serving_reason(control: &Control) -> Option<NotServingReason> {
 fn is_starting(control: &Control, document: &Document) -> bool {
     let is_discovered =
         control.discovery.is_done(document, &control.gossip.borrow(), control.now_ms());
-    control.starting.get() || !is_discovered
+    control.starting.get() || !is_discovered || control.awaits_time(document)
 }
 
 fn given_up(control: &Control) -> Option<NotServingReason> {

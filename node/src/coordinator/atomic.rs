@@ -83,8 +83,11 @@ impl DraftRunner<'_, '_> {
             _ if !job.start() => Err(AbortReason::DeadlineExceeded),
             KeyRequest::Put(request) => {
                 let outcome = put(worker, plan, request, draft)?;
-                let fence = (!plan.is_at_base_level()).then(|| self.clock.next_fence());
-                if fence.is_some() {
+                let fences = worker.replica.clock();
+                let fence =
+                    (!plan.is_at_base_level()).then(|| self.clock.next_fence(fences.fence_us()));
+                if let Some(fence) = fence {
+                    fences.raise_fences(fence);
                     draft.store_clock(&self.clock);
                 }
                 Ok(KeyOutcome::Put(PutOutcome { fence, ..outcome }))

@@ -80,7 +80,9 @@ impl Buckets for ClusterBuckets {
     fn list(&self) -> Result<BucketList, SettingsError> {
         let view = self.views.load();
         let ring = &view.formed.as_ref().ok_or(SettingsError::NotFormed)?.ring;
-        Ok(BucketList::from_document(ring.document())
+        let has_floor = ring.document().feature_level.has_10();
+        let fence_floor_us = has_floor.then(|| self.coordinator.replica.clock().fence_floor_us());
+        Ok(BucketList { fence_floor_us, ..BucketList::from_document(ring.document()) }
             .with_owners_up(ring, |node| view.rank(node) < 2))
     }
 

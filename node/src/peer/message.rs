@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvasir_core::cluster_time::Reading;
 use kvasir_core::id::NodeId;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 use kvasir_core::list::ListPosition;
@@ -115,6 +116,8 @@ pub enum Request {
     PopReport {
         bucket: Bytes,
     },
+    /// Return this node's clocks. Since level 10.
+    Time,
 }
 
 /// What a clear must know about one node's blocking pops in a bucket.
@@ -246,10 +249,11 @@ pub enum Reply {
     CoordinatedAt {
         /// As in `Coordinated`, or `None` if the write arrived too late to be started.
         outcome: Option<Bytes>,
-        /// The wall clock of the replying node.
+        /// The clock of the replying node.
         clock_ms: u64,
     },
     PopReport(PopReport),
+    Time(Reading),
 }
 
 impl From<Result<Option<Outranked>, Refusal>> for WriteAck {
@@ -282,6 +286,7 @@ impl Request {
             | Self::Recover(_)
             | Self::FetchDocument { .. }
             | Self::FeatureLevel
+            | Self::Time
             | Self::MoveReport => Class::Control,
             // Sent by the control thread, which has only control connections.
             Self::Usage { selection: UsageQuery::Node, .. } | Self::Inspect(_) => Class::Control,
@@ -305,6 +310,7 @@ impl Request {
             | Self::Recover(_)
             | Self::FetchDocument { .. }
             | Self::FeatureLevel
+            | Self::Time
             | Self::MoveReport => None,
             // It is cheap, and a clear would take a refusal for silence and not wait for the pops.
             Self::PopReport { .. } => None,
@@ -328,6 +334,7 @@ impl Request {
                 | Self::CopyMissing { .. }
                 | Self::FetchDocument { .. }
                 | Self::FeatureLevel
+                | Self::Time
                 | Self::MoveReport
                 | Self::Inspect(_)
         )
@@ -353,6 +360,7 @@ impl Request {
             Self::Changed(_) => "changed",
             Self::Inspect(_) => "inspect",
             Self::FeatureLevel => "feature_level",
+            Self::Time => "time",
             Self::Recover(_) => "recover",
             Self::PopReport { .. } => "pop_report",
             Self::Sum(_) => "sum",
@@ -443,6 +451,7 @@ impl Reply {
             Self::Usage(_) => "usage",
             Self::PopReport(_) => "pop_report",
             Self::Lease(_) => "lease",
+            Self::Time(_) => "time",
             Self::FeatureLevel(_) => "feature_level",
             Self::Script(_) => "script",
             Self::PubSub(_) => "pubsub",

@@ -24,7 +24,7 @@ impl Forwarded {
         self.coordinate(worker, now + self.time_left(now)).await.map(Reply::Coordinated)
     }
 
-    /// Serves a write that must end by `deadline_ms` on this node's wall clock.
+    /// Serves a write that must end by `deadline_ms` on this node's cluster time.
     pub async fn serve_by(self, worker: &Worker, deadline_ms: u64) -> Result<Reply, Refusal> {
         let now = Instant::now();
         let clock_ms = || worker.serial.steady_clock.now_ms(worker.replica.now_ms());

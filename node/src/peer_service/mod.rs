@@ -127,6 +127,7 @@ impl PeerService {
             Request::CopyMissing { partition, since, from: resume_at, known } => {
                 self.send_chunk((partition, since, from), (resume_at, Some(known))).await
             }
+            Request::Time => Ok(Reply::Time(self.worker.replica.clock().reading())),
             Request::MoveReport => self.report_moves(),
             Request::Usage { epoch, selection } => self.usage(from, epoch, &selection).await,
             Request::PopReport { bucket } => Ok(Reply::PopReport(self.worker.pop_report(&bucket))),

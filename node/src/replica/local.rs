@@ -8,11 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use kvasir_core::cluster_time::LEAD_MAX_MS;
 use kvasir_core::ring::{Clears, Document, Durability, RestoreLocks};
 use kvasir_core::version::{DotAllocator, HybridClock, Outranked, Record, SiblingSet, Timestamp};
 use kvasir_storage::{Applied, Change, Edit, Store, TableKey, Ticket, WriteError};
 
 use super::cached::{CachedKey, INLINE_MAX_BYTES, OldRecord};
+use super::cluster_clock::ClusterClock;
 use super::collections::Collections;
 use super::disk_space::DiskReserve;
 use super::error::LocalError;
@@ -42,7 +44,7 @@ pub struct Replica {
     last_timestamp: AtomicU64,
     /// Number of received timestamps that were too far ahead for the clock to adopt.
     timestamps_ahead: AtomicU64,
-    wall: Arc<dyn Clock>,
+    clock: ClusterClock,
     generation: Arc<Generation>,
     disk_reserve: Arc<DiskReserve>,
     usage: Arc<UsageTracker>,
@@ -68,7 +70,7 @@ impl Replica {
             dot_allocator,
             last_timestamp: AtomicU64::new(0),
             timestamps_ahead: AtomicU64::new(0),
-            wall,
+            clock: ClusterClock::new(wall),
             generation: Arc::default(),
             disk_reserve: Arc::new(DiskReserve::new(0)),
             usage: Arc::default(),
@@ -105,13 +107,17 @@ impl Replica {
         Self { expired_retention_ms, ..self }
     }
 
-    /// Values that had expired by this time may be freed.
+    /// Values that had expired by this time may be freed. A provisional time frees nothing.
     pub fn expiry_cutoff_ms(&self) -> u64 {
-        self.now_ms().saturating_sub(self.expired_retention_ms)
+        match self.clock.is_settled() {
+            true => self.now_ms().saturating_sub(self.expired_retention_ms),
+            false => 0,
+        }
     }
 
     /// Applies a cluster document. Call it before serving any request under that document.
     pub fn adopt(&self, document: &Document) {
+        self.clock.adopt(document);
         self.merkle.set_secret(&document.token_secret.0);
         self.usage.partition_by(document.partition_bits);
         self.clears.store(Arc::new(document.clears.clone()));
@@ -178,23 +184,27 @@ impl Replica {
         &self.generation
     }
 
-    /// Returns the wall clock in Unix milliseconds. It is used for expiry, never for ordering.
-    pub fn now_ms(&self) -> u64 {
-        self.wall.wall_ms()
+    pub fn clock(&self) -> &ClusterClock {
+        &self.clock
     }
 
-    /// Returns the time against which TTLs are checked, in Unix milliseconds: the later of the wall
-    /// clock and the newest timestamp observed. So a key that expired on another node does not
-    /// reappear here if this clock is behind.
+    /// Returns the cluster time in Unix milliseconds. It never decides causal order.
+    pub fn now_ms(&self) -> u64 {
+        self.clock.now_us() / 1_000
+    }
+
+    /// Returns the time against which TTLs are checked, in Unix milliseconds: the later of the
+    /// cluster time and the newest timestamp observed. So a key that expired on another node does
+    /// not reappear here if this node is a little behind.
     pub fn key_now_ms(&self) -> u64 {
         self.key_now_us() / 1_000
     }
 
     /// Like [`Self::key_now_ms`], in microseconds.
     pub fn key_now_us(&self) -> u64 {
-        let wall_us = self.wall.wall_us();
-        let lead_ms = self.with_clock(|clock| clock.lead_ms(wall_us / 1_000));
-        wall_us.max((wall_us / 1_000 + lead_ms).saturating_mul(1_000))
+        let now_us = self.clock.now_us();
+        let lead_ms = self.with_clock(|clock| clock.lead_ms(now_us / 1_000));
+        now_us.max((now_us / 1_000 + lead_ms).saturating_mul(1_000))
     }
 
     /// Applies `step` to the hybrid clock atomically.
@@ -202,6 +212,9 @@ impl Replica {
         loop {
             let before = self.last_timestamp.load(Ordering::Acquire);
             let mut clock = HybridClock::from(Timestamp(before));
+            if !self.clock.is_local() {
+                clock = clock.with_limit(LEAD_MAX_MS);
+            }
             let (out, Timestamp(after)) = (step(&mut clock), Timestamp::from(&clock));
             if after == before
                 || self
@@ -215,7 +228,7 @@ impl Replica {
     }
 
     fn next_timestamp(&self) -> Timestamp {
-        let now = self.wall.wall_ms();
+        let now = self.now_ms();
         self.with_clock(|clock| clock.now(now))
     }
 
@@ -228,16 +241,16 @@ impl Replica {
 
     /// Advances the hybrid clock to a peer's timestamp. One that is too far ahead is only counted.
     pub fn observe_timestamp(&self, timestamp: Timestamp) {
-        let now = self.wall.wall_ms();
+        let now = self.now_ms();
         if !self.with_clock(|clock| clock.observe(timestamp, now)) {
             self.timestamps_ahead.fetch_add(1, Ordering::Relaxed);
         }
     }
 
     /// Returns the number of timestamps rejected as too far ahead, and the hybrid clock's lead over
-    /// the wall clock in milliseconds.
+    /// the cluster time in milliseconds.
     pub fn clock_stats(&self) -> (u64, u64) {
-        let now = self.wall.wall_ms();
+        let now = self.now_ms();
         let lead_ms = self.with_clock(|clock| clock.lead_ms(now));
         (self.timestamps_ahead.load(Ordering::Relaxed), lead_ms)
     }

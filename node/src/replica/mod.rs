@@ -10,6 +10,7 @@
 pub mod acceptor;
 mod admission_advice;
 mod cached;
+mod cluster_clock;
 mod collections;
 pub mod compare;
 pub mod disk_space;

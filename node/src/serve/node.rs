@@ -28,7 +28,7 @@ use crate::cluster::ControlInbox;
 use crate::cluster::discovery::Discovery;
 use crate::cluster::stale_data::{StaleData, StaleMarker};
 use crate::cluster::tenures::Tenures;
-use crate::cluster::{Control, ControlHandle, IdentityError, generations, identity};
+use crate::cluster::{Control, ControlHandle, IdentityError, generations, identity, time};
 use crate::config::{AccessConfig, Config, ConfigError};
 use crate::coordinator;
 use crate::diagnosis::hot_keys::KeySampler;
@@ -143,6 +143,7 @@ pub fn open(
     let replica = Replica::new((store, merkle), dots, world.clock.clone()).with_usage(usage);
     let replica = Arc::new(configure_replica(replica, &config));
     replica.generation().restore(generation);
+    replica.clock().raise_fences(time::load_fences(&files)?);
     let cap = |size: crate::config::Size| ByteCap { max_bytes: size.0 };
     let (fallbacks, hints) =
         (cap(config.handoff.standins_max_bytes), cap(config.handoff.hints_max_bytes));
@@ -318,6 +319,7 @@ pub fn control(
         confirmed: Cell::new(false),
         discovery: Discovery::default(),
         isolation: Default::default(),
+        timekeeping: Default::default(),
         stale_data: StaleData::new(parts.finding),
         closed: RefCell::default(),
         auto_rebuild: config.repair.rebuild,
@@ -459,8 +461,8 @@ impl Worker {
             coordinator: coordinator.clone(),
         });
         let (limits, stats) = (bounds::http(&config), shared.http_stats.clone());
-        let clock = world.clock.clone();
-        let wall_ms: Rc<dyn Fn() -> u64> = Rc::new(move || clock.wall_ms());
+        let replica = shared.replica.clone();
+        let wall_ms: Rc<dyn Fn() -> u64> = Rc::new(move || replica.now_ms());
         let grace = shared.config.node.grace.0;
         let access = shared.access.for_listener(ClientPort::Http, &http.address());
         let (worker, load) = (coordinator.clone(), pressure.clone());

@@ -8,8 +8,8 @@
 //!   began, the read does not return A.
 //! - A read is empty only if a delete may be the last write, or the key may have expired.
 //! - If a write was known and had ended before a read began, and that read did not return it, no
-//!   later read returns it. The exception is a read that may be empty because of expiry, since a
-//!   node with a slower clock may still find the key alive.
+//!   later read returns it. The exception is a read that may be empty because of expiry, since the
+//!   history does not record the commands that extend or remove a TTL.
 //!
 //! Until a write has ended, its coordinator may repeat it with a higher timestamp to supersede a
 //! replica's value (see `core/version/lww.rs`). It may therefore be read, be overwritten, and still
@@ -264,7 +264,7 @@ mod tests {
         assert_eq!(found(&[first, (Expire, &[], Unknown, 3, 4), second, gone]), vec![], "late");
         assert_eq!(found(&[first, ends, second, gone]).len(), 1, "the later value lives for ever");
         let back = (Get, &[1][..], Ok, 9, 10);
-        assert_eq!(found(&[first, ends, gone, back]), vec![], "another clock");
+        assert_eq!(found(&[first, ends, gone, back]), vec![], "an extended TTL");
         assert_eq!(found(&[first, ends, second, back]), returned(4, 1, 3), "an old value");
     }
 

@@ -21,7 +21,7 @@ fn find_libfaketime() -> Result<PathBuf, MissingPrerequisite> {
     found.find(|path| path.is_file()).ok_or_else(missing)
 }
 
-/// Restarts a node under `libfaketime`, moves its clock ahead, waits until its peers notice, and
+/// Restarts a node under `libfaketime`, moves its clock ahead, waits until it reports that, and
 /// then moves the clock back. Fails if `libfaketime` is not installed.
 pub async fn jump(testbed: &mut Testbed, node: usize) -> Result<(), MissingPrerequisite> {
     let library_path = find_libfaketime()?;
@@ -37,11 +37,13 @@ pub async fn jump(testbed: &mut Testbed, node: usize) -> Result<(), MissingPrere
     testbed.cluster.kill(node);
     testbed.cluster.nodes[node].env_vars = env_vars.map(|(n, v)| (n.to_string(), v)).to_vec();
     testbed.cluster.restart(node).await;
-    let before = peer_timestamps_ahead(testbed, node).await;
     set_offset(&file, AHEAD)?;
     let deadline = Instant::now() + TIMEOUT;
-    while peer_timestamps_ahead(testbed, node).await <= before {
-        assert!(Instant::now() < deadline, "node {node} does not follow the clock");
+    while !is_only_wrong_clock(&testbed.cluster, node, AHEAD).await {
+        assert!(
+            Instant::now() < deadline,
+            "node {node} does not report its clock, or others follow it"
+        );
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     set_offset(&file, BACK)
@@ -52,18 +54,20 @@ fn set_offset(file: &Path, offset: &str) -> Result<(), MissingPrerequisite> {
         .map_err(|e| MissingPrerequisite(format!("{}: {e}", file.display())))
 }
 
-/// Returns the number of far-future timestamps that the other nodes have received.
-async fn peer_timestamps_ahead(testbed: &Testbed, node: usize) -> f64 {
-    let mut count = 0.0;
-    for other in testbed.cluster.running().into_iter().filter(|other| *other != node) {
-        count += testbed.cluster.metric(other, "kvasir_clock_stamps_ahead_total").await;
+/// Whether the node reports this error of its clock, in seconds, while the other nodes report none.
+/// So the cluster time has not followed it.
+async fn is_only_wrong_clock(cluster: &Cluster, node: usize, offset: &str) -> bool {
+    let offset: f64 = offset.parse().expect("a number");
+    for other in cluster.running() {
+        let expected = if other == node { offset } else { 0.0 };
+        if (cluster.metric(other, "kvasir_clock_offset_seconds").await - expected).abs() > 0.5 {
+            return false;
+        }
     }
-    count
+    true
 }
 
-/// Returns evidence that the node's clock was set back, namely that it has received timestamps far
-/// ahead of its own clock since it started.
+/// Returns evidence that the node's clock was set back, and that the cluster time was not.
 pub async fn evidence_of_jump_back(cluster: &Cluster, node: usize) -> Option<String> {
-    let count = cluster.metric(node, "kvasir_clock_stamps_ahead_total").await;
-    (count > 0.0).then(|| format!("{count} stamps from ahead"))
+    is_only_wrong_clock(cluster, node, BACK).await.then(|| format!("{BACK} s from cluster time"))
 }

@@ -89,7 +89,7 @@ pub enum Fault {
         node: usize,
         mib: u64,
     },
-    /// A wall clock that jumps ten minutes ahead, then an hour back.
+    /// A wall clock that jumps ten minutes ahead, then an hour back. The cluster time stays.
     ClockJump {
         node: usize,
     },

@@ -51,9 +51,13 @@ impl Scenario {
     pub fn atomic(seed: u64) -> Self {
         let mut scenario = [Self::redis, Self::moving, Self::reclaiming][seed as usize % 3](seed);
         if !seed.is_multiple_of(3) {
-            // These scenarios have a short `reclaim.min_age`, which must exceed the clock skew.
+            // These scenarios have a short `reclaim.min_age`, which must exceed the jumps of the
+            // cluster time. So only one clock is far off.
+            let mut wrong = None;
             for timed in &mut scenario.script.0 {
-                if let Fault::Clock(_, skew_ms) = &mut timed.fault {
+                if let Fault::Clock(host, skew_ms) = &mut timed.fault
+                    && *wrong.get_or_insert(*host) != *host
+                {
                     *skew_ms %= 200;
                 }
             }

@@ -53,6 +53,21 @@ tests:
         exp_samples:
           - {labels: '{alertname="KvasirRedisRefusals", command="eval"}', value: 1}
           - {labels: '{alertname="KvasirRedisRefusals", command="zadd"}', value: 1}
+  - name: a clock that is behind, beside one that is nearly right and one that was wrong briefly
+    interval: 1m
+    input_series:
+      - {series: 'kvasir_clock_offset_seconds{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '-45x120'}
+      - {series: 'kvasir_clock_offset_seconds{namespace="ns",kvasir_dev_cluster="demo",pod="b"}', values: '0.2x120'}
+      - {series: 'kvasir_clock_offset_seconds{namespace="ns",kvasir_dev_cluster="demo",pod="c"}', values: '0x117 9x2'}
+      - {series: 'kvasir_clock_offset_seconds{namespace="ns",kvasir_dev_cluster="other",pod="d"}', values: '9x120'}
+    alert_rule_test:
+      - eval_time: 2h
+        alertname: KvasirClockWrong
+        exp_alerts:
+          - exp_labels: {severity: warning, cluster: ns/demo, pod: a}
+            exp_annotations:
+              summary: 'the clock of a is 45s off the cluster time'
+              description: 'Synchronize the clock of its machine. TTLs and locks are unaffected only while the wrong clocks are a minority.'
   - name: a reclaim backlog that grows
     interval: 1m
     input_series:
@@ -137,9 +152,10 @@ tests:
       - {series: 'kvasir_access_file_stale{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '1x120'}
       - {series: 'kvasir_operator_access_invalid{kvcluster="ns/demo"}', values: '1x120'}
       - {series: 'kvasir_operator_revocation_pending_seconds{kvcluster="ns/demo"}', values: '0+60x120'}
+      - {series: 'kvasir_clock_offset_seconds{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '45x120'}
     promql_expr_test:
-      # All 27 of them: none of its nodes is there to say what it is.
-      - {expr: 'count(count by (alertname) (ALERTS{alertstate="firing"}))', eval_time: 2h, exp_samples: [{labels: '{}', value: 27}]}
+      # All 28 of them: none of its nodes is there to say what it is.
+      - {expr: 'count(count by (alertname) (ALERTS{alertstate="firing"}))', eval_time: 2h, exp_samples: [{labels: '{}', value: 28}]}
     alert_rule_test:
       - eval_time: 2h
         alertname: KvasirServesNothing

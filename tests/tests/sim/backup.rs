@@ -57,7 +57,7 @@ async fn random_stop(rng: &mut SmallRng, tries: u32) {
 }
 
 /// Retries a backup until it completes, and returns the number of interruptions.
-async fn back_up(
+pub async fn back_up(
     destination: &Destination,
     spec: &DestinationSpec,
     clients: &ClientFactory,
@@ -99,7 +99,7 @@ async fn back_up(
     unreachable!("it ends or panics")
 }
 
-async fn restore_backup(
+pub async fn restore_backup(
     destination: &Destination,
     spec: &DestinationSpec,
     clients: &ClientFactory,

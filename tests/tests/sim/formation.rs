@@ -11,9 +11,11 @@ use kvasir_tests::sim::{Sim, run};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
+use crate::cluster_time::OWN_CLOCKS;
+
 /// Three hosts, with a slow link between the last two.
-fn with_slow_link(lag_ms: u64) -> Sim {
-    let sim = Sim::new(1, 3, &[]);
+fn with_slow_link(lag_ms: u64, settings: &[&str]) -> Sim {
+    let sim = Sim::new(1, 3, settings);
     for (from, to) in [(1, 2), (2, 1)] {
         sim.network_faults.set_lag(from, to, Duration::from_millis(lag_ms));
     }
@@ -21,8 +23,8 @@ fn with_slow_link(lag_ms: u64) -> Sim {
 }
 
 /// Returns the status of an atomic write that is sent as soon as all nodes are ready.
-async fn first_atomic_write(planted: Planted, lag_ms: u64) -> u16 {
-    let mut sim = with_slow_link(lag_ms);
+async fn first_atomic_write(planted: Planted, lag_ms: u64, settings: &[&str]) -> u16 {
+    let mut sim = with_slow_link(lag_ms, settings);
     sim.planted = planted;
     sim.form(3).await;
     let mut request = HttpRequest::new(Method::PUT, "/v1/kv/default/lock");
@@ -34,16 +36,20 @@ async fn first_atomic_write(planted: Planted, lag_ms: u64) -> u16 {
 #[test]
 fn new_cluster_takes_atomic_writes_once_its_nodes_are_ready() {
     for lag_ms in [0, 200, 800] {
-        assert_eq!(run(first_atomic_write(Planted::default(), lag_ms)), 204, "{lag_ms} ms");
+        for settings in [&[], OWN_CLOCKS] {
+            let status = run(first_atomic_write(Planted::default(), lag_ms, settings));
+            assert_eq!(status, 204, "{lag_ms} ms");
+        }
     }
-    assert_eq!(run(first_atomic_write(Planted::bug(Bug::ReadyBeforeVoting), 800)), 503);
+    // The wait for the cluster time would hide this bug.
+    assert_eq!(run(first_atomic_write(Planted::bug(Bug::ReadyBeforeVoting), 800, OWN_CLOCKS)), 503);
 }
 
 /// `kvasir init` returns on these conditions: if it formed the cluster, and if it found it formed.
 #[test]
 fn status_says_started_only_once_all_members_are_ready() {
     run(async {
-        let mut sim = with_slow_link(1_500);
+        let mut sim = with_slow_link(1_500, &[]);
         sim.init(3, 3).await;
         let mut was_safe_before = false;
         for _ in 0..1_000 {

@@ -14,6 +14,8 @@ use kvasir_tests::sim::{
 };
 use serde_json::json;
 
+use crate::cluster_time::OWN_CLOCKS;
+
 const QUORUMS: [[usize; 2]; 3] = [[0, 1], [0, 2], [1, 2]];
 /// Minutes by which each node's clock is ahead. The gaps are too large for the hybrid logical
 /// clocks to close by following their peers.
@@ -58,7 +60,7 @@ async fn covering_rounds(sim: &Sim) -> u64 {
 /// the number of covering rounds.
 fn lost_updates(planted: Planted) -> (usize, usize, u64) {
     run(async {
-        let mut sim = Sim::new(61, 3, &[]);
+        let mut sim = Sim::new(61, 3, OWN_CLOCKS);
         sim.planted = planted;
         sim.defaults = json!({ "mode": "lastWriteWins" });
         sim.form(3).await;
@@ -116,7 +118,7 @@ fn later_writes_are_lost_without_covering_round() {
 #[test]
 fn blind_writes_and_deletes_are_ordered_without_conflicts() {
     run(async {
-        let mut sim = Sim::new(62, 5, &[]);
+        let mut sim = Sim::new(62, 5, OWN_CLOCKS);
         sim.defaults = json!({ "mode": "lastWriteWins" });
         sim.form(3).await;
         tokio::time::sleep(Duration::from_secs(5)).await;
@@ -204,10 +206,8 @@ fn skewed_scenario(seed: u64) -> Scenario {
     ]);
     let conditions =
         NetworkConditions { loss_permille: 150, delay_ms: 20, ..NetworkConditions::default() };
-    strict_scenario(
-        seed,
-        Scenario { chaos_ms: 60_000, script, conditions, ..Scenario::short(seed) },
-    )
+    let scenario = Scenario { chaos_ms: 60_000, script, conditions, ..Scenario::short(seed) };
+    Scenario { settings: OWN_CLOCKS, ..strict_scenario(seed, scenario) }
 }
 
 #[test]

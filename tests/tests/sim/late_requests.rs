@@ -7,6 +7,7 @@ use kvasir::planted::Planted;
 use kvasir_tests::sim::run;
 use tokio::time::{sleep, timeout};
 
+use crate::cluster_time::OWN_CLOCKS;
 use crate::database::{Database, sleep_secs};
 
 /// Returns four nodes, and a key that the first does not own.
@@ -23,10 +24,13 @@ pub async fn with_forwarded_key(settings: &[&str]) -> (Database, String) {
 #[test]
 fn clock_skew_refuses_no_forwarded_write() {
     run(async {
-        let (database, key) = with_forwarded_key(&[]).await;
-        for (count, skew_ms) in (1..).zip([4_999, 9_999, 3_600_000, -3_600_000, 0]) {
-            (1..4).for_each(|host| database.set_clock_skew(host, skew_ms));
-            assert_eq!(database.command(0, &format!("INCR {key}")).await, count.to_string());
+        for settings in [OWN_CLOCKS, &[]] {
+            let (database, key) = with_forwarded_key(settings).await;
+            for (count, skew_ms) in (1..).zip([4_999, 9_999, 3_600_000, -3_600_000, 0]) {
+                (1..4).for_each(|host| database.set_clock_skew(host, skew_ms));
+                sleep(Duration::from_millis(700)).await;
+                assert_eq!(database.command(0, &format!("INCR {key}")).await, count.to_string());
+            }
         }
     });
 }

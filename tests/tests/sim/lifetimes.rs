@@ -19,10 +19,11 @@ use tokio::time::Instant;
 use crate::database::{Database, MANY_KEYS, sleep_secs};
 
 const HOSTS: usize = 5;
-const SKEW_MS: i64 = 1_500;
-/// Within this margin of its expiry, a key may or may not exist. It covers the skew between two
-/// clocks and the duration of a request.
-const EXPIRY_MARGIN: Duration = Duration::from_secs(5);
+/// The largest error of the first host's clock. The others are right.
+const SKEW_MS: i64 = 120_000;
+/// Within this margin of its expiry, a key may or may not exist. It covers the duration of a
+/// request.
+const EXPIRY_MARGIN: Duration = Duration::from_secs(2);
 const SETTINGS: &[&str] = &[
     "reclaim.generation=1s",
     "reclaim.min_age=5s",
@@ -132,7 +133,7 @@ impl Client {
     async fn inject_fault(&mut self) {
         self.heal();
         let host = self.rng.random_range(0..HOSTS);
-        self.db.set_clock_skew(host, self.rng.random_range(-SKEW_MS..SKEW_MS));
+        self.db.set_clock_skew(0, self.rng.random_range(-SKEW_MS..SKEW_MS));
         match self.rng.random_range(0..6) {
             0 | 1 => self.db.crash(host, Crash::DropAll).await,
             2 => self.db.split(&[host]),

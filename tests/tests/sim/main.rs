@@ -16,6 +16,7 @@ mod buckets;
 mod chaos;
 mod clear;
 mod cloned_volume;
+mod cluster_time;
 mod combined;
 mod context_rows;
 mod counts;

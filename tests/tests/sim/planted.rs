@@ -2,9 +2,11 @@
 //! within 200 seeds. Without a bug, the same scenarios violate no invariant.
 
 use kvasir::planted::{Bug, Planted};
-use kvasir_tests::sim::{Fault, FaultScript, NetworkConditions, Scenario, campaign};
+use kvasir_tests::sim::{Fault, FaultScript, NetworkConditions, Scenario, campaign, run};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+
+use crate::cluster_time::check_lock;
 
 /// Seeds within which a bug must be found.
 const MAX_SEEDS: u64 = 200;
@@ -80,6 +82,13 @@ fn scenarios_without_bug_violate_no_invariant() {
 #[ignore = "long simulation: tests/run slow"]
 fn checker_detects_replica_counted_twice() {
     assert_bug_detected("counted twice", &["lost", "stale"], Bug::CountTwice);
+}
+
+#[test]
+fn checker_detects_expiry_by_own_clock() {
+    let check = |seed| run(check_lock(seed, Planted::bug(Bug::OwnClock))).err();
+    let is_double_grant = |violation: String| violation.contains("grants a lock that is held");
+    assert!((0..MAX_SEEDS).filter_map(check).any(is_double_grant));
 }
 
 #[test]

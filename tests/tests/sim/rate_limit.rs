@@ -18,8 +18,8 @@ const CALLERS: usize = 5;
 /// Each host's clock offset.
 const SKEW_MS: [i64; HOSTS] = [0, 3_000, -2_000, 1_000, -3_000, 2_000];
 const TTL_S: u64 = 60;
-/// The longest remaining TTL that these clock offsets allow.
-const TTL_MAX_MS: i64 = 66_000;
+/// The longest remaining TTL. The two middle clocks differ by a second.
+const TTL_MAX_MS: i64 = 61_000;
 
 /// The increments of one caller, by outcome.
 #[derive(Clone, Copy, Default)]

@@ -12,6 +12,7 @@ use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{NetworkConditions, Sim, run};
 use tokio::time::{sleep, timeout};
 
+use crate::cluster_time::OWN_CLOCKS;
 use crate::redis::send_command;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,7 +26,7 @@ fn ok() -> Reply {
 /// Forms three nodes with one partition. Hosts 1 and 2 hold the earlier value. Host 0, whose clock
 /// is behind theirs, never receives it.
 async fn with_earlier_value(seed: u64, sloppy: bool) -> (Sim, RedisClient) {
-    let mut sim = Sim::new(seed, 3, &[]);
+    let mut sim = Sim::new(seed, 3, OWN_CLOCKS);
     sim.redis = true;
     sim.form_with_spares(3, Some(0)).await;
     sleep(Duration::from_secs(3)).await;

@@ -1,6 +1,6 @@
 //! Expired values disappear from every replica, including after restarts and handoffs. Replicas
 //! with skewed clocks hold identical bytes throughout. A clock that is far ahead does not advance
-//! the other nodes' clocks.
+//! the other nodes' clocks. The tests of skew use a feature level without cluster time.
 
 use std::time::Duration;
 
@@ -9,6 +9,8 @@ use kvasir_admin_api::ReplicaRead;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use kvasir_tests::sim::{Sim, run};
+
+use crate::cluster_time::OWN_CLOCKS;
 
 const SECOND_MS: i64 = 1_000;
 const HOUR_MS: i64 = 3_600_000;
@@ -22,7 +24,11 @@ async fn send(sim: &Sim, host: usize, method: Method, path: &str, body: &str) ->
 
 /// Forms a cluster, and waits for gossip to reach every node.
 async fn form_cluster(seed: u64, hosts: usize) -> Sim {
-    let sim = Sim::formed(seed, hosts, 3, &[]).await;
+    form_cluster_with(seed, hosts, &[]).await
+}
+
+async fn form_cluster_with(seed: u64, hosts: usize, settings: &[&str]) -> Sim {
+    let sim = Sim::formed(seed, hosts, 3, settings).await;
     sleep_secs(5).await;
     sim
 }
@@ -58,7 +64,7 @@ async fn sleep_secs(count: u64) {
 #[test]
 fn replicas_stay_identical_through_expiry_with_clock_skew() {
     run(async {
-        let mut sim = form_cluster(71, 3).await;
+        let mut sim = form_cluster_with(71, 3, OWN_CLOCKS).await;
         for (host, skew_ms) in [4 * SECOND_MS, 0, -4 * SECOND_MS].into_iter().enumerate() {
             sim.set_clock_skew(host, skew_ms);
         }
@@ -147,7 +153,7 @@ fn handoff_preserves_expiry_time() {
 #[test]
 fn slow_coordinator_clock_does_not_shorten_ttl() {
     run(async {
-        let sim = form_cluster(73, 3).await;
+        let sim = form_cluster_with(73, 3, OWN_CLOCKS).await;
         sim.set_clock_skew(2, -30 * SECOND_MS);
         // Any write carries the other nodes' time to the slow node.
         put(&sim, 0, "/v1/kv/b/any?w=all").await;
@@ -169,7 +175,7 @@ fn slow_coordinator_clock_does_not_shorten_ttl() {
 #[test]
 fn clock_far_ahead_is_counted_but_not_followed() {
     run(async {
-        let sim = form_cluster(74, 3).await;
+        let sim = form_cluster_with(74, 3, OWN_CLOCKS).await;
         sim.set_clock_skew(0, HOUR_MS);
         for number in 0..5 {
             put(&sim, 0, &format!("/v1/kv/b/far{number}?w=all")).await;
@@ -235,7 +241,7 @@ async fn repair_counters(sim: &Sim, host: usize) -> [u64; 4] {
 fn merkle_trees_agree_through_expiry_with_clock_skew() {
     run(async {
         let settings = ["repair.interval=2s", "repair.tree_bits=16", "reclaim.rate=0"];
-        let mut sim = Sim::formed(76, 3, 3, &settings).await;
+        let mut sim = Sim::formed(76, 3, 3, &[&settings, OWN_CLOCKS].concat()).await;
         sleep_secs(5).await;
         for (host, skew_ms) in [6 * SECOND_MS, 0, -6 * SECOND_MS].into_iter().enumerate() {
             sim.set_clock_skew(host, skew_ms);

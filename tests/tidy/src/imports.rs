@@ -15,6 +15,7 @@ const CORE: &[ImportRule] = &[
     ("id", &[]),
     ("limits", &[]),
     ("flow", &[]),
+    ("cluster_time", &[]),
     ("access", &[]),
     ("version", &["id", "invariants", "limits"]),
     ("redis", &["access", "limits", "version"]),

@@ -160,7 +160,8 @@ async fn copy(
         keys: Cell::new(0),
     };
     run.copy_all_parts(manifest, arguments.parallel as usize).await?;
-    let BucketList { cluster, buckets, .. } = fetch_cluster_state(client).await?;
+    let BucketList { cluster, buckets, fence_floor_us, .. } = fetch_cluster_state(client).await?;
+    manifest.fence_floor_us = manifest.fence_floor_us.max(fence_floor_us);
     if cluster
         .as_ref()
         .zip(manifest.cluster.as_ref())

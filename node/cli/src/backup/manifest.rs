@@ -55,6 +55,9 @@ pub struct Manifest {
     /// Set on a removed manifest whose process may still be running, to keep its files until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_until_ms: Option<u64>,
+    /// A number above the source cluster's fencing numbers. Since feature level 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub fence_floor_us: Option<u64>,
     /// The selected buckets. Empty means all.
     pub only: Vec<String>,
     /// The number of equal parts that the ring was split into.
@@ -244,6 +247,7 @@ mod tests {
             started_ms: 5,
             saved_ms: 6,
             keep_until_ms: None,
+            fence_floor_us: Some(7),
             only: vec!["b".into()],
             parts: 1,
             defaults: BucketSettings::default(),

@@ -127,6 +127,7 @@ impl RestoreRun<'_> {
         let requested = RestoreLock {
             buckets: targets.iter().filter_map(|name| BucketName::new(name.as_bytes())).collect(),
             source: Some(self.source(&name)),
+            fence_floor_us: cluster.fence_floor_us.and(manifest.fence_floor_us),
             ..RestoreLock::default()
         };
         let resumed = lock::lock_to_request(&requested, &cluster.restores)?.progress;

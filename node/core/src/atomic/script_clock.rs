@@ -30,9 +30,10 @@ impl ScriptClock {
         time_us
     }
 
-    /// Returns a fencing number. Unlike the time, it follows a reading that is far ahead.
-    pub fn next_fence(&self) -> u64 {
-        let after_last = self.last_us.get().map_or(0, |last| last.saturating_add(1));
+    /// Returns a fencing number above `floor_us`. Unlike the time, it follows a reading that is far
+    /// ahead.
+    pub fn next_fence(&self, floor_us: u64) -> u64 {
+        let after_last = self.last_us.get().unwrap_or(0).max(floor_us).saturating_add(1);
         let fence = self.read(false).max(after_last);
         self.last_us.set(Some(fence));
         fence
@@ -47,8 +48,9 @@ mod tests {
     fn fence_exceeds_every_earlier_reading() {
         for (last_us, first) in [(None, 50), (Some(50), 51), (Some(1 << 40), (1 << 40) + 1)] {
             let clock = ScriptClock::new(last_us, 50);
-            assert_eq!([clock.next_fence(), clock.next_fence()], [first, first + 1]);
+            assert_eq!([clock.next_fence(0), clock.next_fence(0)], [first, first + 1]);
             assert_eq!(clock.last_us.get(), Some(first + 1));
+            assert_eq!(clock.next_fence(first + 9), first + 10);
         }
     }
 

@@ -6,7 +6,7 @@ use crate::version::SiblingSet;
 /// and no uncommitted Paxos proposal. The age matters because an owner may miss the erasure. Every
 /// later write is newer than anything in that leftover record, and so is unaffected by it.
 pub fn is_dead(set: &SiblingSet, keeps_siblings: bool, cutoff_ms: u64) -> bool {
-    // After an erasure, only the wall clock keeps fencing numbers rising.
+    // After an erasure, the next fencing number is a reading of the time.
     let clock_us = set.register().and_then(|register| register.clock_us).unwrap_or(0);
     let is_old = set.siblings().values().all(|sibling| sibling.timestamp.millis() <= cutoff_ms)
         && set.timeline().latest_ms().max(clock_us / 1_000) <= cutoff_ms;

@@ -88,6 +88,14 @@ pub struct Document {
     /// Since level 9.
     #[serde(default, skip_serializing_if = "Recoveries::is_empty")]
     pub recoveries: Recoveries,
+    /// New fencing numbers exceed this. Clears and restores raise it, since they lose the numbers
+    /// that keys hold. Never lowered. Since level 10.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub fence_floor_us: u64,
+}
+
+fn is_zero(number: &u64) -> bool {
+    *number == 0
 }
 
 /// The buckets that were cleared ([`clear`]).

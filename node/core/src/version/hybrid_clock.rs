@@ -9,6 +9,9 @@
 //! equal bytes, and a later write that covers it still wins. A clock set back by more than that
 //! restarts from the wall clock.
 //!
+//! From feature level 10, a node passes its cluster time as the wall clock, and sets a much lower
+//! limit. A wrong clock's timestamps would otherwise end TTLs early wherever they arrive.
+//!
 //! Source: Kulkarni, Demirbas, Madappa, Avva, Leone, "Logical Physical Clocks" (2014), in the
 //! usual packing of 48 bits of milliseconds and 16 bits of counter.
 
@@ -58,14 +61,21 @@ impl fmt::Debug for Timestamp {
 }
 
 /// Issues increasing timestamps, even if the wall clock stalls or steps back.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub struct HybridClock {
     last: Timestamp,
+    ahead_max_ms: u64,
+}
+
+impl Default for HybridClock {
+    fn default() -> Self {
+        Self::new()
+    }
 }
 
 impl From<Timestamp> for HybridClock {
     fn from(last: Timestamp) -> Self {
-        Self { last }
+        Self { last, ..Self::new() }
     }
 }
 
@@ -77,14 +87,20 @@ impl From<&HybridClock> for Timestamp {
 
 impl HybridClock {
     pub const fn new() -> Self {
-        Self { last: Timestamp(0) }
+        Self { last: Timestamp(0), ahead_max_ms: AHEAD_MAX_MS }
+    }
+
+    /// Replaces the limit [`AHEAD_MAX_MS`].
+    #[must_use]
+    pub const fn with_limit(self, ahead_max_ms: u64) -> Self {
+        Self { ahead_max_ms, ..self }
     }
 
     /// Returns a timestamp above all that were issued or observed, and not below `wall_ms` (Unix
     /// milliseconds). Saturates at the maximum. If the wall clock went back by more than
     /// [`AHEAD_MAX_MS`], timestamps go back with it.
     pub fn now(&mut self, wall_ms: u64) -> Timestamp {
-        if self.last > max_observable(wall_ms) {
+        if self.last > self.max_observable(wall_ms) {
             self.last = Timestamp(0);
         }
         let next = self.last.next();
@@ -95,7 +111,7 @@ impl HybridClock {
     /// Advances the clock to a remote timestamp, so that later ones are above it. Ignores it and
     /// returns false if it is more than [`AHEAD_MAX_MS`] ahead of `wall_ms`.
     pub fn observe(&mut self, timestamp: Timestamp, wall_ms: u64) -> bool {
-        let within_limit = timestamp <= max_observable(wall_ms);
+        let within_limit = timestamp <= self.max_observable(wall_ms);
         if within_limit {
             self.last = self.last.max(timestamp);
         }
@@ -105,17 +121,17 @@ impl HybridClock {
     /// Returns how far the last timestamp is ahead of `wall_ms`. Returns 0 beyond [`AHEAD_MAX_MS`],
     /// because the clock will then restart from the wall clock.
     pub fn lead_ms(&self, wall_ms: u64) -> u64 {
-        match self.last > max_observable(wall_ms) {
+        match self.last > self.max_observable(wall_ms) {
             true => 0,
             false => self.last.millis().saturating_sub(wall_ms),
         }
     }
-}
 
-fn max_observable(wall_ms: u64) -> Timestamp {
-    match wall_ms.saturating_add(AHEAD_MAX_MS + 1) {
-        ms if ms > MILLIS_MAX => Timestamp(u64::MAX),
-        ms => Timestamp::from_millis(ms),
+    fn max_observable(&self, wall_ms: u64) -> Timestamp {
+        match wall_ms.saturating_add(self.ahead_max_ms + 1) {
+            ms if ms > MILLIS_MAX => Timestamp(u64::MAX),
+            ms => Timestamp::from_millis(ms),
+        }
     }
 }
 

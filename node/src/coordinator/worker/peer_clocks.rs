@@ -1,4 +1,5 @@
-//! Expresses a deadline by a peer's wall clock, so that it holds however long its message takes.
+//! Expresses a deadline by a peer's clock, so that it holds however long its message takes. That is
+//! the peer's cluster time, which may differ while it jumps, or below feature level 10.
 //!
 //! Each reply to a forwarded write has a reading of that clock. The reading is a little old when it
 //! arrives, so a translated deadline is early rather than late.
@@ -10,11 +11,11 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use kvasir_core::id::NodeId;
 use tokio::time::Instant;
 
-/// The wall clock as peers see it. It ignores steps back, which would extend their deadlines. All
+/// The time as peers see it. It ignores steps back, which would extend their deadlines. All
 /// workers share it, since a peer's next connection may reach another one.
 pub struct SteadyClock {
     started: Instant,
-    /// The latest time for `started` that the wall clock has implied, in Unix milliseconds.
+    /// The latest time for `started` that the clock has implied, in Unix milliseconds.
     started_ms: AtomicU64,
 }
 

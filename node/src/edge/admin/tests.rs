@@ -122,6 +122,7 @@ impl AdminBackend for FakeBackend {
             access: None,
             feature_level: None,
             cut_off: false,
+            wrong_clocks: Default::default(),
             nodes: vec![],
             operations: vec![],
             datacenters: Vec::new(),
@@ -544,6 +545,7 @@ fn metrics() -> MetricsPage {
     page.node(NODE, &config, Some("other_cluster"));
     page.cut_off(false);
     page.clock((0, 0));
+    page.cluster_time(0, true);
     page.disk(Some(1 << 40), Some(1 << 41), true);
     page.disk_failures(false, 3);
     page.members(&[Alive, Down, Alive]);

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use hyper::body::Body;
 use hyper::http::request::Parts;
 use hyper::{Method, StatusCode};
+use kvasir_core::cluster_time::fence_clock::FLOOR_MAX_US;
 use kvasir_core::ring::document::check::MAX_BUCKETS;
 use kvasir_core::ring::{RestoreLock, RestoreRefused};
 use tokio::time::Instant;
@@ -78,6 +79,9 @@ fn parse(text: &[u8]) -> Result<RestoreLock, Problem> {
     // Bound the list, because every client request is checked against each name in it.
     if lock.buckets.len() > MAX_BUCKETS {
         return Err(bad_body(format!("a restore can select at most {MAX_BUCKETS} buckets")));
+    }
+    if lock.fence_floor_us > Some(FLOOR_MAX_US) {
+        return Err(bad_body(format!("`fenceFloorUs` must be at most {FLOOR_MAX_US}")));
     }
     if lock.source.is_some() {
         Ok(lock)

@@ -161,14 +161,14 @@ async fn merge_reports_outranking_siblings() {
     // The test clock stands at one second, so a timestamp of five minutes is too far ahead to
     // adopt.
     let high = delta_at(300_000, 1, Context::new());
-    let low = delta_at(2_000, 2, Context::new());
+    let low = delta_at(1_100, 2, Context::new());
     let dot = Actor { tag: 99, serial: 1 }.dot(1);
     let stored = hint_store.merge(&key(b"k"), high.clone(), 0, Durability::Group).await.unwrap();
     assert_eq!(stored.out, None);
     let stored = hint_store.merge(&key(b"k"), low.clone(), 0, Durability::Group).await.unwrap();
     let outranked = stored.out.expect("the first write outranks it");
     assert_eq!((outranked.dots, outranked.timestamp.millis()), (vec![dot], 300_000));
-    let covering = delta_at(3_000, 3, high.context().clone());
+    let covering = delta_at(1_200, 3, high.context().clone());
     let stored = hint_store.merge(&key(b"k"), covering, 0, Durability::Group).await.unwrap();
     assert_eq!(stored.out, None);
     // An owner's replica reports outranking siblings in the same way.
@@ -178,7 +178,7 @@ async fn merge_reports_outranking_siblings() {
     assert_eq!(stored.out.map(|outranked| outranked.dots), Some(vec![dot]));
     assert_eq!(
         owner.clock_stats(),
-        (2, 2_000),
+        (2, 200),
         "far timestamps are counted, and near ones advance the clock"
     );
 }

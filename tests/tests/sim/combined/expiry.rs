@@ -5,15 +5,16 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::client::{BatchMode, Outcome};
-use super::faults::SKEW_MS;
 use super::reuse::{REUSES, reuse};
 use super::world::Phase;
 
-const EXPIRED: &str = "an expired value is not returned";
+pub const EXPIRED: &str = "an expired value is not returned";
 /// A distant expiry time, in Unix milliseconds. It is far beyond both the simulated clock and the
 /// real one, with which a restore compares expiry times.
 pub const DISTANT_MS: u64 = 8_000_000_000_000;
 const TTL_MS: u64 = 1_000;
+/// How far the network's delays let two nodes' cluster times differ.
+const MEASURING_ERROR_MS: u64 = 100;
 
 pub async fn run(phase: &Phase<'_>) {
     phase.scatter(6, async || write_with_ttl(phase).await).await;
@@ -49,7 +50,7 @@ async fn write_with_ttl(phase: &Phase<'_>) {
             move |found| !found.has(&key) || found.expires(&key) == Some(DISTANT_MS)
         }),
         Outcome::Replied(_) if expires => {
-            sleep(Duration::from_millis(TTL_MS + 2 * SKEW_MS + 1)).await;
+            sleep(Duration::from_millis(TTL_MS + MEASURING_ERROR_MS)).await;
             let found = phase.client.send_one(phase.random_host(), read.replace('#', &key)).await;
             phase.history.count("expired keys", found.is(""));
             if found.reply().is_some_and(|value| !value.is_empty()) {

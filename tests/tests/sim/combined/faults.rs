@@ -14,8 +14,6 @@ use crate::database::{Database, sleep_secs};
 
 /// Long enough for gossip to declare a silent node down, so that fallback replicas are used.
 pub const DURATION: Duration = Duration::from_secs(15);
-/// Well below half of `reclaim.min_age`, which is the manual's limit for clock skew.
-pub const SKEW_MS: u64 = 400;
 const JITTER: NetworkConditions = NetworkConditions {
     loss_permille: 0,
     duplicate_permille: 0,
@@ -36,10 +34,10 @@ pub enum Fault {
     Freezes,
     /// One node stalls repeatedly, and another is suspended for up to a minute.
     Suspension,
-    /// Frames are lost, duplicated and delayed, one link works in only one direction, and clocks
-    /// are skewed.
+    /// Frames are lost, duplicated and delayed, one link works in only one direction, and a
+    /// minority of the clocks is wrong.
     BadNetwork,
-    /// A node joins, so partitions move, while clocks are skewed.
+    /// A node joins, so partitions move, while a minority of the clocks is wrong.
     Moves,
 }
 
@@ -128,8 +126,8 @@ async fn degrade_network(world: &World) {
 }
 
 fn skew_clocks(world: &World, cluster: &Database) {
-    for host in 0..world.hosts {
-        cluster.set_clock_skew(host, world.random(0..2 * SKEW_MS) as i64 - SKEW_MS as i64);
+    for host in world.shuffled(0..world.hosts).into_iter().take((world.hosts - 1) / 2) {
+        cluster.set_clock_skew(host, world.pick(&[-3_600_000, -45_000, 2_000, 45_000, 3_600_000]));
     }
 }
 

@@ -210,6 +210,12 @@ fn late_writes_and_merging_drains_are_detected() {
     assert_detected(Bug::MergeAfterRead, 0..9, &[DRAINED]);
 }
 
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn expiry_by_own_clock_is_detected() {
+    assert_detected(Bug::OwnClock, 0..9, &[expiry::EXPIRED]);
+}
+
 fn assert_detected(bug: Bug, mut seeds: Range<u64>, guarantees: &[&str]) {
     let mut missed = guarantees.to_vec();
     while !missed.is_empty()

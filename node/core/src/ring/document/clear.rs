@@ -40,6 +40,15 @@ impl Document {
         Some(child)
     }
 
+    /// Raises the floor of fencing numbers, if the feature level has it.
+    #[must_use]
+    pub fn with_fence_floor(mut self, floor_us: u64) -> Self {
+        if self.feature_level.has_10() {
+            self.fence_floor_us = self.fence_floor_us.max(floor_us);
+        }
+        self
+    }
+
     /// Returns the epoch of the last change other than a clear or its announcement. Reclaim uses it
     /// instead of the epoch, because frequent clears would otherwise invalidate all its batches.
     pub fn base_epoch(&self) -> u64 {
@@ -52,10 +61,12 @@ impl Document {
     /// Whether `child` leaves the clears unchanged, or is exactly an announcement or a clear.
     pub(crate) fn allows_clears_of(&self, child: &Self) -> bool {
         let cleared = || child.clears.buckets.iter().find(|(_, epoch)| **epoch == child.epoch);
+        let clear = |(bucket, _)| {
+            Some(self.with_bucket_cleared(bucket)?.with_fence_floor(child.fence_floor_us))
+        };
         child.clears == self.clears
             || *child == self.with_clear_announced(child.clears.nonce)
-            || cleared().and_then(|(bucket, _)| self.with_bucket_cleared(bucket)).as_ref()
-                == Some(child)
+            || cleared().and_then(clear).as_ref() == Some(child)
     }
 
     /// The fewest nodes that can acknowledge a write at the bucket's consistency level.
@@ -135,6 +146,22 @@ mod tests {
             [(&cleared, unannounced), (&cleared, undone), (&announced, with_other_change)]
         {
             assert_eq!(check(parent, &child), Err(IllegalChange::Clear));
+        }
+    }
+
+    #[test]
+    fn clear_raises_the_fence_floor_from_level_10_and_nothing_lowers_it() {
+        let check = |parent: &Document, child: &Document| {
+            check_child(&SealedDocument::new(parent.clone()), &SealedDocument::new(child.clone()))
+        };
+        for (level, floor_us) in [(9, 0), (10, 70)] {
+            let feature_level = crate::ring::FeatureLevel(level);
+            let announced = Document { feature_level, ..first() }.with_clear_announced(7);
+            let cleared = announced.with_bucket_cleared(&BucketName::new(b"b").unwrap()).unwrap();
+            let cleared = cleared.with_fence_floor(70).with_fence_floor(60);
+            assert_eq!((cleared.fence_floor_us, check(&announced, &cleared)), (floor_us, Ok(())));
+            let other = Document { fence_floor_us: 60, ..cleared.child() };
+            assert_eq!(check(&cleared, &other), Err(IllegalChange::Clear));
         }
     }
 

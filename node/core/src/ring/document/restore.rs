@@ -28,6 +28,9 @@ pub struct RestoreLock {
     pub source: Option<RestoreSource>,
     /// None while nothing has been written.
     pub progress: Option<RestoreProgress>,
+    /// The backup's floor of fencing numbers. Only requests have it: the document keeps its own.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fence_floor_us: Option<u64>,
 }
 
 /// The backup being restored, and the selection from it.
@@ -180,6 +183,7 @@ mod tests {
         RestoreLock {
             buckets: buckets.iter().map(|name| BucketName::new(name.as_bytes()).unwrap()).collect(),
             initial: false,
+            fence_floor_us: None,
             source: Some(RestoreSource { backup: backup.into(), ..RestoreSource::default() }),
             progress: files.map(|files| RestoreProgress { files, ..RestoreProgress::default() }),
         }

@@ -209,7 +209,9 @@ fn check_buckets(parent: &Document, child: &Document) -> Result<(), IllegalChang
     if child.defaults.mode != parent.defaults.mode {
         return Err(IllegalChange::DefaultsMode);
     }
-    if !parent.allows_clears_of(child) {
+    let is_floor_legal = child.fence_floor_us == parent.fence_floor_us
+        || (child.fence_floor_us > parent.fence_floor_us && parent.feature_level.has_10());
+    if !parent.allows_clears_of(child) || !is_floor_legal {
         return Err(IllegalChange::Clear);
     }
     for (name, before) in &parent.buckets {

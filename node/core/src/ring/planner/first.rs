@@ -48,6 +48,7 @@ impl Document {
             feature_level: Default::default(),
             abandoned: Vec::new(),
             recoveries: Default::default(),
+            fence_floor_us: 0,
         };
         Ok((document, plan.warnings))
     }

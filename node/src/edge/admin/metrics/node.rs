@@ -28,11 +28,17 @@ impl MetricsPage {
     }
 
     pub fn clock(&mut self, (timestamps_ahead, lead_ms): (u64, u64)) {
-        let help =
-            "Timestamps received that were over a minute ahead and did not advance this clock.";
+        let help = "Timestamps received that were too far ahead to advance this node's.";
         self.counter("clock_stamps_ahead_total", help, timestamps_ahead);
-        let help = "Lead of this node's timestamps over its wall clock.";
+        let help = "Lead of this node's timestamps over the cluster time.";
         self.gauge("clock_lead_seconds", help, lead_ms as f64 / 1_000.0);
+    }
+
+    pub fn cluster_time(&mut self, offset_ms: i64, is_agreed: bool) {
+        let help = "How far this machine's clock is ahead of the cluster time; negative if behind.";
+        self.gauge("clock_offset_seconds", help, offset_ms as f64 / 1_000.0);
+        let help = "1 once this node has the cluster time of a majority of the members.";
+        self.gauge("clock_agreed", help, is_agreed);
     }
 
     pub fn disk(&mut self, free_bytes: Option<u64>, size_bytes: Option<u64>, is_full: bool) {

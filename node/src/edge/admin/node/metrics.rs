@@ -33,6 +33,8 @@ pub fn collect(
     page.node(me, &shared.config.node, not_serving);
     page.cut_off(shared.views.load().is_cut_off);
     page.clock(replica.clock_stats());
+    let time = replica.clock().time();
+    page.cluster_time((replica.clock().wall_origin() - time.origin) / 1_000, time.is_agreed);
     page.disk(control.disk_free.get(), replica.disk_reserve().total(), replica.is_full());
     page.disk_failures(shared.disk_failed().is_some(), shared.failures.load(Relaxed));
     page.members(&Vec::from_iter(members.iter().map(|member| member.status)));

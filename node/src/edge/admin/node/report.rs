@@ -40,6 +40,7 @@ pub fn status(
         tls: shared.tls.as_deref().map(tls),
         feature_level: feature_level::status(control),
         cut_off: shared.views.load().is_cut_off,
+        wrong_clocks: control.timekeeping.borrow().wrong_clocks.clone(),
         ..inputs.status_with(reports)
     };
     if control.awaits_era.get()
