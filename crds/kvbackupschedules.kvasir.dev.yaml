@@ -76,6 +76,9 @@ spec:
                 maxLength: 40
                 minLength: 1
                 type: string
+              full:
+                description: Writes all files again instead of reusing those of earlier backups.
+                type: boolean
               keep:
                 description: |-
                   Number of backups to retain, counting only those of this cluster with the same `buckets`.
@@ -83,6 +86,14 @@ spec:
                 format: int32
                 maximum: 100000.0
                 minimum: 1.0
+                type: integer
+              maxFileAgeSeconds:
+                description: |-
+                  Seconds for which files of earlier backups are reused; 7 days if unset. Keep it well below the
+                  age at which the storage expires or unlocks files.
+                format: int64
+                maximum: 315360000.0
+                minimum: 60.0
                 type: integer
               overdueAfterSeconds:
                 description: |-

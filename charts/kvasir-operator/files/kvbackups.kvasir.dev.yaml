@@ -75,6 +75,17 @@ spec:
                 maxLength: 40
                 minLength: 1
                 type: string
+              full:
+                description: Writes all files again instead of reusing those of earlier backups.
+                type: boolean
+              maxFileAgeSeconds:
+                description: |-
+                  Seconds for which files of earlier backups are reused; 7 days if unset. Keep it well below the
+                  age at which the storage expires or unlocks files.
+                format: int64
+                maximum: 315360000.0
+                minimum: 60.0
+                type: integer
               place:
                 description: Destination of the backup. Set exactly one of `s3` and `volume`.
                 properties:

@@ -45,6 +45,14 @@ pub struct KVBackupSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 255)))]
     pub buckets: Vec<String>,
+    /// Writes all files again instead of reusing those of earlier backups.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub full: bool,
+    /// Seconds for which files of earlier backups are reused; 7 days if unset. Keep it well below the
+    /// age at which the storage expires or unlocks files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 60, max = 315_360_000))]
+    pub max_file_age_seconds: Option<i64>,
     /// Saves what the surviving nodes hold after a majority was lost, like `kvasir backup create -r
     /// one`. Recent writes and whole partitions may be missing.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -67,6 +75,8 @@ impl Default for KVBackupSpec {
             cluster: String::new(),
             place: Destination::default(),
             buckets: Vec::new(),
+            full: false,
+            max_file_age_seconds: None,
             service_account_name: None,
             active_deadline_seconds: a_day(),
         }

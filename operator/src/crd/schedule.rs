@@ -62,6 +62,14 @@ pub struct KVBackupScheduleSpec {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 255)))]
     pub buckets: Vec<String>,
+    /// Writes all files again instead of reusing those of earlier backups.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub full: bool,
+    /// Seconds for which files of earlier backups are reused; 7 days if unset. Keep it well below the
+    /// age at which the storage expires or unlocks files.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(range(min = 60, max = 315_360_000))]
+    pub max_file_age_seconds: Option<i64>,
     /// ServiceAccount of the backup Jobs, for S3 authentication by web identity. Defaults to that
     /// of the nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -88,6 +96,8 @@ impl Default for KVBackupScheduleSpec {
             keep: None,
             place: Destination::default(),
             buckets: Vec::new(),
+            full: false,
+            max_file_age_seconds: None,
             service_account_name: None,
             active_deadline_seconds: backup::a_day(),
             overdue_after_seconds: None,

@@ -37,6 +37,8 @@ const BACKOFF_LIMIT: i32 = 6;
 const RESTORE_DEADLINE_SECONDS: i64 = 604_800;
 /// How late a scheduled backup may start, for example because another is still running.
 const STARTING_DEADLINE_SECONDS: i64 = 3_600;
+/// The feature level from which every image limits the age of reused files.
+const FILE_AGE_LEVEL: i32 = 10;
 
 struct BackupJob<'a> {
     cluster: &'a KVCluster,
@@ -53,6 +55,7 @@ struct BackupJob<'a> {
 pub fn backup(cluster: &KVCluster, resource: &KVBackup) -> Value {
     let spec = &resource.spec;
     let mut args = create_args(&spec.place, &spec.buckets, None);
+    args.extend(reuse_arg(cluster, &spec.place, spec.full, spec.max_file_age_seconds));
     args.extend(spec.allow_without_quorum.then(|| "-r=one".to_owned()));
     let backup_job = BackupJob {
         cluster,
@@ -71,11 +74,13 @@ pub fn backup(cluster: &KVCluster, resource: &KVBackup) -> Value {
 /// Renders a schedule's CronJob, suspended while the cluster hibernates or awaits its restore.
 pub fn schedule(cluster: &KVCluster, resource: &KVBackupSchedule) -> Value {
     let spec = &resource.spec;
+    let mut args = create_args(&spec.place, &spec.buckets, spec.keep);
+    args.extend(reuse_arg(cluster, &spec.place, spec.full, spec.max_file_age_seconds));
     let backup_job = BackupJob {
         cluster,
         destination: Some(&spec.place),
         service_account: spec.service_account_name.as_deref(),
-        args: create_args(&spec.place, &spec.buckets, spec.keep),
+        args,
         with_token: cluster.spec.access.is_some(),
         deadline: spec.active_deadline_seconds,
     };
@@ -154,6 +159,23 @@ fn create_args(destination: &Destination, buckets: &[String], keep: Option<i32>)
     args.extend(buckets.iter().map(|bucket| format!("--bucket={bucket}")));
     args.extend(keep.map(|keep| format!("--keep={keep}")));
     args
+}
+
+/// Returns the argument that limits the reuse of files. An image of 0.9 reuses them at any age and
+/// rejects `--max-file-age`. Until the feature level rules that image out, a backup that needs a
+/// limit reuses nothing.
+fn reuse_arg(
+    cluster: &KVCluster,
+    destination: &Destination,
+    full: bool,
+    max_age_seconds: Option<i64>,
+) -> Option<String> {
+    let level = cluster.status.as_ref().and_then(|status| status.feature_level);
+    let needs_limit = destination.s3.is_some() || max_age_seconds.is_some();
+    if full || needs_limit && level < Some(FILE_AGE_LEVEL) {
+        return Some("--full".to_owned());
+    }
+    max_age_seconds.map(|seconds| format!("--max-file-age={seconds}s"))
 }
 
 fn destination_arg(destination: &Destination) -> String {

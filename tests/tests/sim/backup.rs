@@ -45,7 +45,7 @@ impl ClientFactory {
     }
 }
 
-fn target() -> Target {
+pub fn target() -> Target {
     Target { server: String::new(), output: Format::Json, credentials: Credentials::default() }
 }
 
@@ -70,6 +70,7 @@ async fn back_up(
         keep: None,
         restart: false,
         full: false,
+        max_file_age: Duration::from_secs(86_400),
         run: Some("sim".into()),
         parts: Some(8),
         parallel: 2,

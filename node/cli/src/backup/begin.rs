@@ -5,7 +5,8 @@
 //!
 //! A run that resumes a backup takes over its finished parts and its start time, so it guarantees
 //! only the writes acknowledged before that time. A backup is therefore resumed only if it is
-//! recent or has the same `--run` name. Parts of other backups are reused only if unchanged.
+//! recent or has the same `--run` name. Parts of other backups are reused only if unchanged,
+//! and if their files are young enough (`file_age.rs`).
 
 use std::collections::BTreeMap;
 
@@ -15,6 +16,7 @@ use super::catalog::{self, Catalog};
 use super::create::{PAGE_KEYS, bucket_filters, part_query};
 use super::data_file::FILE_BYTES;
 use super::destination::Destination;
+use super::file_age::AgeLimit;
 use super::manifest::{self, BACKUPS, Chunk, FORMAT, Manifest, NamedManifest, UNFINISHED};
 use super::survivors::Survivors;
 use super::{Create, ReadLevel, retention};
@@ -84,6 +86,7 @@ pub async fn begin(
     (client, destination): (&Client, &Destination),
     manifest: &mut Manifest,
 ) -> Result<PriorWork, Failure> {
+    let age_limit = AgeLimit::new(destination, manifest, arguments.max_file_age).await?;
     let last_complete = newest_in_series(destination, manifest).await?;
     let mut others = Catalog::load(destination, UNFINISHED).await?.valid;
     others.retain(|backup| {
@@ -99,9 +102,10 @@ pub async fn begin(
     match resumable.max_by_key(|backup| (backup.manifest.started_ms, backup.manifest.saved_ms)) {
         Some(NamedManifest { name, manifest: done }) => {
             eprintln!("resuming backup {name} after {} keys", output::grouped(done.keys()));
+            let chunks = age_limit.retain_young(destination, done, done.chunks.clone()).await?;
             let initial_path = manifest::path(UNFINISHED, &manifest.name());
             (manifest.started_ms, manifest.parts) = (done.started_ms, done.parts);
-            manifest.chunks.clone_from(&done.chunks);
+            manifest.chunks = chunks;
             let path = manifest::path(UNFINISHED, &manifest.name());
             destination.put(&path, manifest::seal(manifest)).await?;
             if initial_path != path {
@@ -122,7 +126,9 @@ pub async fn begin(
     earlier.sort_by_key(|backup| backup.started_ms);
     let earlier =
         earlier.into_iter().filter(|backup| !arguments.full && backup.parts == manifest.parts);
-    let base = earlier.flat_map(|backup| backup.chunks).map(|chunk| (chunk.key(), chunk)).collect();
+    let earlier = earlier.flat_map(|backup| backup.chunks).collect();
+    let young = age_limit.retain_young(destination, manifest, earlier).await?;
+    let base = young.into_iter().map(|chunk| (chunk.key(), chunk)).collect();
     Ok(PriorWork { base, resumed })
 }
 

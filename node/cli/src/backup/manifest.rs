@@ -125,11 +125,15 @@ impl Manifest {
         self.files().map(|file| file.bytes).sum()
     }
 
-    /// Returns the size of the files reused from earlier backups. The backup's own files have its
-    /// start time in their paths, even if it was resumed.
+    /// Whether this backup wrote the file. Its own files have its start time in their paths, even
+    /// if it was resumed.
+    pub fn wrote(&self, file: &DataFile) -> bool {
+        file.name.starts_with(&format!("{DATA}/{}", name_timestamp(self.started_ms)))
+    }
+
+    /// Returns the size of the files reused from earlier backups.
     pub fn reused_bytes(&self) -> u64 {
-        let own_prefix = format!("{DATA}/{}", name_timestamp(self.started_ms));
-        self.files().filter(|file| !file.name.starts_with(&own_prefix)).map(|file| file.bytes).sum()
+        self.files().filter(|file| !self.wrote(file)).map(|file| file.bytes).sum()
     }
 
     /// Returns the backup's generated name. Names sort by start time and are unique per run.

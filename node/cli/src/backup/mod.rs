@@ -8,6 +8,7 @@ mod catalog;
 pub mod create;
 mod data_file;
 pub mod destination;
+mod file_age;
 mod list;
 mod lock;
 mod manifest;
@@ -66,7 +67,8 @@ pub enum BackupCommand {
 
 A backup contains every write that a quorum acknowledged before it began, unless the value has
 since been replaced, deleted or has expired. Writes made during the backup may be included.
-Unchanged files of the previous backup are verified and reused unless --full is given.
+Unchanged files of the previous backup are verified and reused for 7 days (--max-file-age). A rule
+of the storage that expires files after 30 days therefore leaves each backup whole for 23.
 
 An interrupted backup resumes if the same command runs again within an hour, on any machine, and
 keeps its original start time. Use --restart to start over.
@@ -88,6 +90,10 @@ pub struct Create {
     /// Read all data instead of reusing files of earlier backups
     #[arg(long)]
     pub full: bool,
+    /// Reuse no file older than this. Keep it well below the age at which the storage expires or
+    /// unlocks files
+    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = duration)]
+    pub max_file_age: Duration,
     /// Start over instead of resuming an interrupted backup
     #[arg(long)]
     pub restart: bool,
@@ -163,7 +169,8 @@ be empty, because keys deleted after the backup would otherwise reappear.
 
 An interrupted restore resumes from the same backup when the same command runs again, on any
 machine. Until it finishes or is abandoned (`kvasir backup abandon`), requests to its buckets
-get a retryable error and the buckets cannot be backed up.
+get a retryable error and the buckets cannot be backed up. If replicas are given up meanwhile
+(`kvasir ring recover`, --accept-loss), the restore starts over.
 
 {DESTINATION_HELP}"))]
 pub struct Restore {

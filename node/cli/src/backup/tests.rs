@@ -1,8 +1,10 @@
-//! Runs complete backups against a storage that starts failing at each request in turn.
+//! Runs complete backups against a storage that fails at each request in turn, or whose files age.
 
-use std::time::Duration;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bytes::Bytes;
+use clap::Parser;
 use futures_util::future::LocalBoxFuture;
 use http_body_util::Full;
 use hyper::{Request, Response};
@@ -11,10 +13,10 @@ use tokio::time::Instant;
 
 use super::destination::fake::{FakeS3, RequestFault};
 use super::destination::s3::open_fake;
+use super::manifest::Manifest;
 use super::report::Report;
 use super::*;
 use crate::client::{Exchange, RequestLimits};
-use crate::credentials::Credentials;
 use crate::servers;
 
 const PARTS: u32 = 4;
@@ -53,25 +55,19 @@ impl Exchange for FakeNode {
     }
 }
 
+#[derive(Parser)]
+struct CommandLine {
+    #[command(flatten)]
+    create: Create,
+}
+
 async fn create_in(destination: &Destination) -> Result<(), Failure> {
-    let arguments = Create {
-        r: super::ReadLevel::Quorum,
-        place: "s3://b/a/c".parse().unwrap(),
-        buckets: Vec::new(),
-        keep: Some(1),
-        restart: false,
-        full: false,
-        run: None,
-        parts: Some(PARTS),
-        parallel: 1,
-        report: None,
-        timeout: TIMEOUT,
-        target: Target {
-            server: String::new(),
-            output: Format::Json,
-            credentials: Credentials::default(),
-        },
-    };
+    create_with(destination, "--keep 1").await
+}
+
+async fn create_with(destination: &Destination, options: &str) -> Result<(), Failure> {
+    let line = format!("create unused --parts {PARTS} --parallel 1 {options}");
+    let arguments = CommandLine::parse_from(line.split_whitespace()).create;
     let limits = RequestLimits { total: TIMEOUT, attempt: TIMEOUT, tries: 1 };
     let servers = servers::parse("--server", "node:1", 1).unwrap();
     let client = Client::with_transport("--server", servers, limits, |_| Box::new(FakeNode));
@@ -126,4 +122,86 @@ async fn backup_is_atomic_and_retryable_at_every_storage_failure() {
         failed_runs > 10 && without_backup > 5,
         "{failed_runs} broken, {without_backup} without a backup"
     );
+}
+
+const DAY_MS: u64 = 86_400_000;
+
+async fn folder() -> (tempfile::TempDir, Destination) {
+    let dir = tempfile::tempdir().unwrap();
+    let destination = DestinationSpec::Folder(dir.path().into()).open(true, TIMEOUT).await.unwrap();
+    (dir, destination)
+}
+
+async fn newest(destination: &Destination) -> Manifest {
+    catalog::Catalog::load(destination, BACKUPS).await.unwrap().valid.pop().unwrap().manifest
+}
+
+/// Makes the data files a day older for the storage, and deletes those that reach 30 days.
+fn pass_a_day(root: &Path) {
+    for folder in std::fs::read_dir(root.join(manifest::DATA)).unwrap() {
+        for entry in std::fs::read_dir(folder.unwrap().path()).unwrap() {
+            let path = entry.unwrap().path();
+            let file = std::fs::File::open(&path).unwrap();
+            let stored = file.metadata().unwrap().modified().unwrap();
+            let stored = stored - Duration::from_millis(DAY_MS + 2_000);
+            file.set_modified(stored).unwrap();
+            if stored < UNIX_EPOCH + Duration::from_millis(now_ms() - 30 * DAY_MS) {
+                std::fs::remove_file(path).unwrap();
+            }
+        }
+    }
+}
+
+#[tokio::test]
+async fn daily_backups_stay_whole_for_23_days_under_a_30_day_rule() {
+    let ((dir, destination), mut made) = (folder().await, Vec::new());
+    for _ in 0..40 {
+        create_with(&destination, "").await.unwrap();
+        made.push(newest(&destination).await);
+        pass_a_day(dir.path());
+        for file in made.iter().rev().take(23).flat_map(Manifest::files) {
+            assert!(dir.path().join(&file.name).exists(), "day {}: {}", made.len(), file.name);
+        }
+    }
+    let rewritten = made.iter().enumerate().filter(|(_, backup)| backup.reused_bytes() == 0);
+    assert_eq!(Vec::from_iter(rewritten.map(|(day, _)| day)), [0, 7, 14, 21, 28, 35]);
+}
+
+#[tokio::test]
+async fn resumed_backup_rewrites_old_files_of_others_but_keeps_its_own() {
+    let (dir, destination) = folder().await;
+    create_with(&destination, "").await.unwrap();
+    let first = newest(&destination).await;
+    destination.delete(&first.chunks[0].files[0].name).await.unwrap();
+    create_with(&destination, "").await.unwrap();
+    let second = newest(&destination).await;
+    let [done, interrupted] = [BACKUPS, UNFINISHED].map(|at| manifest::path(at, &second.name()));
+    destination.rename(&done, &interrupted).await.unwrap();
+    (0..3).for_each(|_| pass_a_day(dir.path()));
+    create_with(&destination, "--max-file-age 2d").await.unwrap();
+    let resumed = newest(&destination).await;
+    assert!(second.reused_bytes() > 0);
+    assert_eq!((resumed.started_ms, resumed.reused_bytes()), (second.started_ms, 0));
+    assert_eq!((&resumed.chunks[0], resumed.keys()), (&second.chunks[0], u64::from(PARTS)));
+}
+
+#[tokio::test]
+async fn copied_file_is_as_old_as_the_backup_that_wrote_it() {
+    for (options, is_reused) in [("", false), ("--max-file-age 9d", true)] {
+        let (_dir, destination) = folder().await;
+        create_with(&destination, "").await.unwrap();
+        let mut old = newest(&destination).await;
+        let name = old.name();
+        old.started_ms -= 8 * DAY_MS;
+        let old_name = old.name();
+        for file in old.chunks.iter_mut().flat_map(|chunk| &mut chunk.files) {
+            let bytes = destination.get(&file.name).await.unwrap().unwrap();
+            file.name = file.name.replace(&name, &old_name);
+            destination.put(&file.name, bytes).await.unwrap();
+        }
+        destination.delete(&manifest::path(BACKUPS, &name)).await.unwrap();
+        destination.put(&manifest::path(BACKUPS, &old_name), manifest::seal(&old)).await.unwrap();
+        create_with(&destination, options).await.unwrap();
+        assert_eq!(newest(&destination).await.reused_bytes() > 0, is_reused, "{options}");
+    }
 }

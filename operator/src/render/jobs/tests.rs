@@ -92,6 +92,7 @@ fn backup_of_open_cluster_uses_no_token() {
             "s3://backups/prod/demo",
             "--bucket=cart",
             "--bucket=$$(HOME)",
+            "--full",
             "--run=$(JOB_NAME)",
             "--server=http://demo.prod.svc:8098",
             "--report=/dev/termination-log",
@@ -115,6 +116,30 @@ fn backup_of_open_cluster_uses_no_token() {
     let label = "metadata.labels['batch.kubernetes.io/job-name']";
     let own_name = json!({"name": "JOB_NAME", "valueFrom": {"fieldRef": {"fieldPath": label}}});
     assert_eq!(container(&identified)["env"], json!([own_name]));
+}
+
+#[test]
+fn reuse_of_files_is_limited_with_every_image() {
+    let volume = json!({"volume": {"claim": "disk"}});
+    for (level, mut spec, expected) in [
+        (10, json!({"place": s3()}), None),
+        (10, json!({"place": s3(), "maxFileAgeSeconds": 3600}), Some("--max-file-age=3600s")),
+        (10, json!({"place": s3(), "maxFileAgeSeconds": 3600, "full": true}), Some("--full")),
+        (9, json!({"place": s3()}), Some("--full")),
+        (9, json!({"place": volume}), None),
+        (9, json!({"place": volume, "maxFileAgeSeconds": 3600}), Some("--full")),
+    ] {
+        let mut cluster = cluster(json!({}));
+        cluster.status.get_or_insert_default().feature_level = Some(level);
+        (spec["cluster"], spec["schedule"]) = (json!("demo"), json!("@daily"));
+        let once = backup(&cluster, &KVBackup::new("one", read(spec.clone())));
+        let cron = schedule(&cluster, &KVBackupSchedule::new("nightly", read(spec.clone())));
+        for job in [&once, &cron["spec"]["jobTemplate"]] {
+            let mut found = arguments(job);
+            found.retain(|arg| *arg == "--full" || arg.starts_with("--max-file-age"));
+            assert_eq!(found, Vec::from_iter(expected), "level {level}: {spec}");
+        }
+    }
 }
 
 #[test]

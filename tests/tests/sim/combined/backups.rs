@@ -91,6 +91,7 @@ impl Backups {
             buckets: vec!["redis-0".to_string()],
             keep: None,
             full: false,
+            max_file_age: Duration::from_secs(86_400),
             restart: false,
             run: None,
             parts: Some(4),

@@ -64,8 +64,12 @@ impl Folder {
                 // Backup file names are UTF-8, so any other name belongs to an unrelated file.
                 let Ok(name) = entry.file_name().into_string() else { continue };
                 match entry.metadata() {
-                    Ok(metadata) if metadata.is_file() => found
-                        .push(FileEntry { name: format!("{dir}/{name}"), bytes: metadata.len() }),
+                    Ok(metadata) if metadata.is_file() => found.push(FileEntry {
+                        name: format!("{dir}/{name}"),
+                        bytes: metadata.len(),
+                        stored_ms: std::os::unix::fs::MetadataExt::mtime(&metadata)
+                            .saturating_mul(1_000),
+                    }),
                     Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
                     // Not a file, or another command has just renamed or removed it.
                     _ => {}

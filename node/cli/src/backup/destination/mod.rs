@@ -38,6 +38,8 @@ pub enum DestinationSpec {
 pub struct FileEntry {
     pub name: String,
     pub bytes: u64,
+    /// When the file was stored, in Unix milliseconds by the storage's clock.
+    pub stored_ms: i64,
 }
 
 pub enum Destination {

@@ -146,7 +146,8 @@ impl S3Storage {
             Some(parts.map(|part| part.as_ref().to_owned()).collect::<Vec<_>>().join("/"))
         };
         let entry = |file: object_store::ObjectMeta| {
-            Some(FileEntry { name: name(&file.location)?, bytes: file.size })
+            let stored_ms = file.last_modified.timestamp_millis();
+            Some(FileEntry { name: name(&file.location)?, bytes: file.size, stored_ms })
         };
         Ok(found.objects.into_iter().filter_map(entry).collect())
     }
