@@ -39,6 +39,9 @@ pub struct BucketList {
     /// Unfinished restores.
     #[serde(default, skip_serializing_if = "RestoreLocks::is_empty")]
     pub restores: RestoreLocks,
+    /// The last epoch in which replicas were given up. Writes from before it may be gone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub loss_epoch: Option<u64>,
     /// How many owners of each partition are up. Empty while every partition has a majority.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub owners_up: Vec<u32>,
@@ -88,7 +91,8 @@ impl BucketList {
             defaults,
             buckets,
             cluster,
-            restores: document.restores.clone(),
+            restores: document.restores.after_loss(document.loss_epoch()),
+            loss_epoch: document.loss_epoch(),
             owners_up: Vec::new(),
         }
     }

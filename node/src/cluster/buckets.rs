@@ -12,6 +12,7 @@
 use std::rc::Rc;
 
 use kvasir_core::ring::document::buckets::{DeclareOutcome, declare};
+use kvasir_core::ring::document::restore::{RestoreRefused, is_outdated};
 use kvasir_core::ring::{BucketName, Document, Mode, RestoreLock, SealedDocument, SettingsChange};
 use tokio::sync::mpsc;
 
@@ -91,6 +92,9 @@ fn plan_restore(
     lock: Option<&RestoreLock>,
 ) -> Result<DeclareOutcome, ChangeError> {
     let restores = newest.restores.with_lock(newest.epoch, id, lock)?;
+    if lock.is_some() && is_outdated(id, newest.loss_epoch()) {
+        return Err(RestoreRefused::Outdated.into());
+    }
     if restores == newest.restores {
         return Ok(DeclareOutcome::Unchanged);
     }

@@ -6,6 +6,8 @@
 use std::time::Duration;
 
 use hyper::Method;
+use kvasir_admin_api::BucketList;
+use kvasir_core::ring::document::restore::is_outdated;
 use kvasir_core::ring::{RestoreLock, RestoreLocks, RestoreProgress};
 use tokio::time::Instant;
 
@@ -17,9 +19,20 @@ use crate::output::{self, Format};
 /// Delay before retrying when a concurrent change to the cluster document defeats a lock request.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// What has become of the keys that a restore has written.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[must_use]
+pub enum Written {
+    Kept,
+    /// Replicas were given up. The guard holds a new lock, whose progress is back at the start.
+    Lost,
+}
+
 /// A restore lock held by this command. Requests from its client may access the locked buckets.
 pub struct RestoreLockGuard<'a> {
     client: &'a Client,
+    timeout: Duration,
+    /// 0 until the lock is taken.
     id: u64,
     pub lock: RestoreLock,
 }
@@ -53,25 +66,58 @@ impl<'a> RestoreLockGuard<'a> {
         requested: &RestoreLock,
         timeout: Duration,
     ) -> Result<Self, Failure> {
-        let deadline = Instant::now() + timeout;
+        let mut guard = Self { client, timeout, id: 0, lock: requested.clone() };
+        guard.take(|_| true).await?;
+        Ok(guard)
+    }
+
+    /// Takes a new lock, with the progress that the cluster reports. Returns false, and changes
+    /// nothing, unless `is_wanted` holds for the cluster's state.
+    async fn take(&mut self, is_wanted: impl Fn(&BucketList) -> bool) -> Result<bool, Failure> {
+        let deadline = Instant::now() + self.timeout;
         loop {
-            let cluster = fetch_cluster_state(client).await?;
-            let (id, lock) = (cluster.epoch + 1, lock_to_request(requested, &cluster.restores)?);
-            let reply = put(client, id, &lock).await?;
+            let cluster = fetch_cluster_state(self.client).await?;
+            if !is_wanted(&cluster) {
+                return Ok(false);
+            }
+            let (id, lock) = (cluster.epoch + 1, lock_to_request(&self.lock, &cluster.restores)?);
+            let reply = put(self.client, id, &lock).await?;
             if reply.is_problem("restore_ended") && Instant::now() < deadline {
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
             check_accepted(&reply)?;
-            client.hold_restore(Some(id));
-            return Ok(Self { client, id, lock });
+            self.client.hold_restore(Some(id));
+            (self.id, self.lock) = (id, lock);
+            return Ok(true);
         }
     }
 
     /// Saves `progress` in the lock, so that a later command can resume from there.
-    pub async fn advance(&mut self, progress: RestoreProgress) -> Result<(), Failure> {
+    pub async fn advance(&mut self, progress: RestoreProgress) -> Result<Written, Failure> {
         self.lock.progress = Some(progress);
-        check_accepted(&put(self.client, self.id, &self.lock).await?)
+        let (id, reply) = (self.id, put(self.client, self.id, &self.lock).await?);
+        let is_void = |cluster: &BucketList| {
+            cluster.restores.0.contains_key(&id) && is_outdated(id, cluster.loss_epoch)
+        };
+        if reply.is_problem("restore_ended") && self.take(is_void).await? {
+            return Ok(Written::Lost);
+        }
+        check_accepted(&reply).map(|()| Written::Kept)
+    }
+
+    /// Releases the lock of a complete restore. The release may have had to wait for a recovery, so
+    /// this fails if replicas were given up since the last [`Self::advance`].
+    pub async fn finish(self) -> Result<(), Failure> {
+        let (client, id) = (self.client, self.id);
+        self.release().await?;
+        if is_outdated(id, fetch_cluster_state(client).await?.loss_epoch) {
+            return Err(Failure::error(
+                "replicas were given up as the restore ended, so keys may be missing",
+                "empty its buckets with `kvasir bucket clear`, and run the same command again",
+            ));
+        }
+        Ok(())
     }
 
     pub async fn release(self) -> Result<(), Failure> {

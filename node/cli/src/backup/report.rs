@@ -63,7 +63,9 @@ impl Report {
     /// Prints a warning, and keeps it for the report.
     pub fn warn(&mut self, warning: String) {
         eprintln!("warning: {}", escaped(&warning));
-        self.warnings.push(warning);
+        if !self.warnings.contains(&warning) {
+            self.warnings.push(warning);
+        }
     }
 
     pub fn record_backup(&mut self, name: &str, manifest: &Manifest) {

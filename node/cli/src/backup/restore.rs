@@ -6,7 +6,7 @@
 //!
 //! The buckets are locked from before verification until the last key is written (`lock.rs`). The
 //! lock records the backup's name and the progress, so the same command resumes the same backup on
-//! any machine.
+//! any machine. If replicas are given up meanwhile, the restore starts over.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 
 use super::data_file::{DataFileReader, fetch};
 use super::destination::Destination;
-use super::lock::{self, RestoreLockGuard};
+use super::lock::{self, RestoreLockGuard, Written};
 use super::manifest::{DataFile, Manifest, NamedManifest, describe_selection};
 use super::report::Report;
 use super::send::RestoreSender;
@@ -37,6 +37,8 @@ use crate::sanitize::escaped;
 
 /// Minimum interval between progress saves, because each one changes the cluster document.
 const SAVE_INTERVAL: Duration = Duration::from_secs(5);
+/// How often one command writes the keys, if replicas are given up each time.
+const PASSES_MAX: u32 = 4;
 
 pub async fn restore(arguments: &Restore) -> Result<Exit, Failure> {
     let (timer, started) = (Instant::now(), rfc3339(now_ms()));
@@ -71,13 +73,23 @@ pub async fn restore_from(
             run.check_unused(&requested.buckets).await?;
         }
         run.check_files(&manifest, report).await?;
-        run.restore_settings(&manifest, report).await?;
-        run.write(&manifest, &mut guard).await
+        for _ in 0..PASSES_MAX {
+            run.restore_settings(&manifest, report).await?;
+            if let Some(done) = run.write(&manifest, &mut guard).await? {
+                return Ok(done);
+            }
+            report.warn("replicas were given up during the restore, so it starts over".to_owned());
+        }
+        Err(Failure::new(
+            Exit::Unavailable,
+            "the restore is incomplete: replicas are still being given up",
+            "run the same command again when `kvasir status` shows no running operation",
+        ))
     };
     match interruptible(stop, restoring).await {
         Ok(done) => {
             (report.keys, report.value_bytes) = (done.keys, done.value_bytes);
-            guard.release().await
+            guard.finish().await
         }
         Err(mut failure) => {
             let untouched = guard.lock.progress.is_none() && !guard.lock.initial;
@@ -323,11 +335,12 @@ impl RestoreRun<'_> {
     }
 
     /// Writes the keys of the remaining files, one file at a time, while prefetching the next.
+    /// Returns `None` if the restore must start over.
     async fn write(
         &self,
         manifest: &Manifest,
         guard: &mut RestoreLockGuard<'_>,
-    ) -> Result<RestoreProgress, Failure> {
+    ) -> Result<Option<RestoreProgress>, Failure> {
         let sender = RestoreSender {
             client: self.client,
             only: &self.arguments.buckets,
@@ -336,7 +349,9 @@ impl RestoreRun<'_> {
             timeout: self.arguments.timeout,
         };
         let mut totals = guard.lock.progress.unwrap_or_default();
-        guard.advance(totals).await?;
+        if guard.advance(totals).await? == Written::Lost {
+            return Ok(None);
+        }
         let files: Vec<&DataFile> = manifest.files().collect();
         let fetch_file = async |at: usize| match files.get(at) {
             Some(file) => fetch(self.destination, file).await.map(Some),
@@ -359,13 +374,17 @@ impl RestoreRun<'_> {
             totals.files += 1;
             totals.keys += sent.keys;
             totals.value_bytes += sent.value_bytes;
-            if last_save.elapsed() >= SAVE_INTERVAL {
-                guard.advance(totals).await?;
+            // The last save confirms that nothing was lost.
+            if next.is_none() || last_save.elapsed() >= SAVE_INTERVAL {
+                if guard.advance(totals).await? == Written::Lost {
+                    progress.end();
+                    return Ok(None);
+                }
                 last_save = Instant::now();
             }
         }
         progress.end();
-        Ok(totals)
+        Ok(Some(totals))
     }
 }
 

@@ -85,6 +85,9 @@ pub struct Document {
     /// unless an operation is running. Since level 9.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub abandoned: Vec<(u32, Vec<Holder<NodeId>>)>,
+    /// The epoch that last added to `abandoned` ([`Self::loss_epoch`]). Since level 10.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abandoned_epoch: Option<u64>,
     /// Since level 9.
     #[serde(default, skip_serializing_if = "Recoveries::is_empty")]
     pub recoveries: Recoveries,
@@ -253,6 +256,21 @@ impl Document {
     pub fn abandoned_in(&self, partition: Partition) -> &[Holder<NodeId>] {
         let found = self.abandoned.binary_search_by_key(&partition.index, |(index, _)| *index);
         found.map_or(&[], |at| &self.abandoned[at].1)
+    }
+
+    /// Returns the last epoch in which replicas were given up, by a recovery or by accepting their
+    /// loss. Writes that were acknowledged before it may be gone.
+    pub fn loss_epoch(&self) -> Option<u64> {
+        let accepted = if self.feature_level.has_10() || self.feature_level.is_base() {
+            self.abandoned_epoch
+        } else if self.abandoned.is_empty() {
+            // Level 9 keeps no record, so every operation that could have accepted a loss counts.
+            let records = self.operations.values().filter(|record| !record.is_running());
+            records.filter_map(|record| record.recreates().map(|_| record.finished)).max()
+        } else {
+            Some(self.epoch)
+        };
+        accepted.max(recoveries::era_start(self.epoch))
     }
 
     pub fn settings(&self, bucket: &[u8]) -> &BucketSettings {

@@ -60,6 +60,7 @@ impl Changes {
         if !names_level {
             document.feature_level = newest.feature_level;
         }
+        document.abandoned_epoch = document.abandoned_epoch.max(newest.abandoned_epoch);
         if document.recoveries.is_empty() {
             document.recoveries = newest.recoveries.clone();
         }

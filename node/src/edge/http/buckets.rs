@@ -182,7 +182,9 @@ pub(super) fn problem(error: &SettingsError) -> Problem {
         SettingsError::Refused(_) | SettingsError::Illegal { .. } => Code::ImpossibleSettings,
         SettingsError::NoMajority { .. } | SettingsError::Races(_) => Code::NoMajority,
         SettingsError::Restore(RestoreRefused::Locked | RestoreRefused::Behind) => Code::Restoring,
-        SettingsError::Restore(RestoreRefused::Ended) => Code::RestoreEnded,
+        SettingsError::Restore(RestoreRefused::Ended | RestoreRefused::Outdated) => {
+            Code::RestoreEnded
+        }
         SettingsError::Restore(_) => Code::RestoreConflict,
         SettingsError::Busy => Code::Overloaded,
         SettingsError::Stopping => Code::NotServing,

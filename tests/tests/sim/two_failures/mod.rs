@@ -3,6 +3,7 @@
 
 mod administrator;
 mod recovery;
+mod restore;
 mod world;
 
 use std::collections::BTreeSet;

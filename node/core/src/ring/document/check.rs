@@ -180,6 +180,11 @@ impl Document {
             "abandoned",
             "needs feature level 9 and a running operation",
         )?;
+        require(
+            self.abandoned_epoch.is_none_or(|at| at <= self.epoch && self.feature_level.has_10()),
+            "abandonedEpoch",
+            "needs feature level 10, and cannot be above `epoch`",
+        )?;
         let is_sorted = self.abandoned.is_sorted_by(|(first, _), (next, _)| first < next);
         require(is_sorted, "abandoned", "must be sorted by partition")
     }

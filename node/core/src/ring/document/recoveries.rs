@@ -37,3 +37,8 @@ impl Recoveries {
 pub fn next_era(epoch: u64) -> u64 {
     (epoch / EPOCHS_PER_ERA + 1) * EPOCHS_PER_ERA
 }
+
+/// Returns the epoch of the recovery that began the era of `epoch`, if there was one.
+pub fn era_start(epoch: u64) -> Option<u64> {
+    (epoch >= EPOCHS_PER_ERA).then(|| epoch - epoch % EPOCHS_PER_ERA)
+}

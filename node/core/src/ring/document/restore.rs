@@ -7,6 +7,10 @@
 //! A lock's ID is the epoch that added it, which makes it a fencing token: an ID is never reused, a
 //! delayed request cannot retake a lock, and a node can distinguish a released lock from one that
 //! has not reached it yet.
+//!
+//! Keys may be lost when replicas are given up ([`super::Document::loss_epoch`]). A lock from before
+//! that still closes its buckets, but its progress is void: the restore takes a new one and starts
+//! over.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -65,10 +69,17 @@ pub enum RestoreRefused {
     Behind,
     #[error("the restore has finished, was abandoned, or was taken over by another command")]
     Ended,
+    #[error("replicas were given up during the restore, so it must start over")]
+    Outdated,
     #[error("another restore into the same buckets is unfinished")]
     Overlap,
     #[error("{MAX_RESTORES} restores are unfinished, which is the limit")]
     TooMany,
+}
+
+/// Whether replicas were given up since the lock `id` was taken.
+pub fn is_outdated(id: u64, loss_epoch: Option<u64>) -> bool {
+    loss_epoch.is_some_and(|epoch| id <= epoch)
 }
 
 impl RestoreLock {
@@ -118,6 +129,16 @@ impl RestoreLocks {
 
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
+    }
+
+    /// Returns the locks without the progress that they recorded before `loss_epoch`.
+    #[must_use]
+    pub fn after_loss(&self, loss_epoch: Option<u64>) -> Self {
+        let mut locks = self.0.clone();
+        for (_, lock) in locks.iter_mut().filter(|(id, _)| is_outdated(**id, loss_epoch)) {
+            lock.progress = lock.progress.map(|_| RestoreProgress::default());
+        }
+        Self(locks)
     }
 
     /// Checks that a request may use `bucket`, given the cluster document's `epoch`. Fails if
@@ -223,6 +244,16 @@ mod tests {
             RestoreLocks::initial().with_lock(1, 2, Some(&lock("x", &["a"], None))),
             Err(Overlap)
         );
+    }
+
+    #[test]
+    fn loss_voids_only_earlier_progress() {
+        let locks = |files| {
+            let (old, unused) = (lock("x", &["a"], Some(files)), lock("x", &["b"], None));
+            RestoreLocks(BTreeMap::from([(2, old), (3, unused), (9, lock("x", &["c"], Some(4)))]))
+        };
+        assert_eq!(locks(3).after_loss(None), locks(3));
+        assert_eq!(locks(3).after_loss(Some(8)), locks(0));
     }
 
     #[test]

@@ -107,6 +107,7 @@ pub fn accept(
     }
     let loss = losses(child, replicas).remove(&node).unwrap_or_default();
     let mut abandoned = BTreeMap::from_iter(std::mem::take(&mut child.abandoned));
+    let mut is_new = false;
     for index in loss.acceptable() {
         let partition = Partition { k: child.partition_bits, index };
         let all = child.entry(partition).into_iter().flat_map(holders);
@@ -116,9 +117,13 @@ pub fn accept(
             let known = abandoned.entry(index).or_default();
             if !known.contains(&holder) {
                 known.push(holder);
+                is_new = true;
             }
         }
     }
     child.abandoned = Vec::from_iter(abandoned);
+    if is_new && child.feature_level.has_10() {
+        child.abandoned_epoch = Some(child.epoch);
+    }
     Ok(())
 }

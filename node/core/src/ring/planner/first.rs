@@ -47,6 +47,7 @@ impl Document {
             clears: Default::default(),
             feature_level: Default::default(),
             abandoned: Vec::new(),
+            abandoned_epoch: None,
             recoveries: Default::default(),
         };
         Ok((document, plan.warnings))

@@ -161,3 +161,35 @@ fn replaced_node_that_returns_is_copied_where_other_sources_are_missing() {
         }
     }
 }
+
+#[test]
+fn accepted_loss_is_remembered_after_its_operations_end() {
+    for level in [FeatureLevel(9), FeatureLevel(10)] {
+        let (first, replace) =
+            (Document { feature_level: level, ..cluster(5, 3) }, OperationKind::Replace);
+        let mut document =
+            submit(&SealedDocument::new(first), "a", replace, Some(7), Some(0)).unwrap();
+        document = submit(&document, "b", replace, Some(8), Some(1)).unwrap();
+        drive(&mut document, &nodes(&[0, 1]));
+        assert_eq!(document.loss_epoch(), None);
+        let before = document.epoch;
+        for subject in [0, 1] {
+            accept(&mut document, subject, &[0, 1], &[0, 1]);
+            assert!(document.loss_epoch() > Some(before), "{level}");
+        }
+        drive(&mut document, &nodes(&[0, 1]));
+        assert_removed(&document, &[0, 1]);
+        assert!(document.loss_epoch() > Some(before), "{level}");
+        assert_eq!(document.abandoned_epoch.is_some(), level.has_10());
+    }
+}
+
+#[test]
+fn replace_that_loses_nothing_is_no_loss() {
+    let replace = OperationKind::Replace;
+    let mut document = submit(&latest(cluster(5, 3)), "a", replace, Some(7), Some(0)).unwrap();
+    accept(&mut document, 0, &[0], &[0]);
+    drive(&mut document, &nodes(&[0]));
+    assert_removed(&document, &[0]);
+    assert_eq!(document.loss_epoch(), None);
+}
