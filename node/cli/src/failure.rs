@@ -30,7 +30,7 @@ pub enum Exit {
     Siblings,
     /// The condition of a write does not hold.
     ConditionFailed,
-    /// An import completed, but skipped keys that Kvasir cannot store.
+    /// An import completed, but the source has data that Kvasir cannot store or use.
     Skipped,
 }
 

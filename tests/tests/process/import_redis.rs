@@ -12,6 +12,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 use bytes::Bytes;
+use hyper::Method;
 use kvasir_certificates::CertificateSubject;
 use kvasir_tests::load::resp::Reply;
 use kvasir_tests::load::{RedisClient, TcpDial};
@@ -360,7 +361,8 @@ fn read_only_import_copies_supported_keys_and_lists_the_rest() {
     run(async {
         let (redis, (cluster, kvasir)) =
             (RedisServer::start("").await, cluster(&["redis.collection_max_bytes=1MiB"]).await);
-        redis.endpoint.query("ACL SETUSER re@der on >s3cret/%: ~* +@read +info +select").await;
+        let user = "ACL SETUSER re@der on >s3cret/%: ~* +@read +info +select +config|get";
+        redis.endpoint.query(user).await;
         tokio::join!(redis.endpoint.query("SELECT 2"), kvasir.query("SELECT 3"));
         let keys = fill_with_extremes(&redis.endpoint).await;
         let url = "redis://re%40der:s3cret%2F%25%3A@HOST/2";
@@ -556,5 +558,79 @@ fn cluster_shard_import_requires_the_shard_flag() {
         };
         run_and_assert_exit(&mut dry(""), 1, "holds only its own shard");
         assert_eq!(run_and_assert_exit(&mut dry(" --shard"), 0, "")["stored"], 2);
+    });
+}
+
+#[test]
+#[ignore = "starts real nodes and redis-server: tests/run slow"]
+fn what_kvasir_cannot_use_is_named_by_dry_and_real_runs() {
+    run(async {
+        let (redis, (cluster, kvasir)) = (RedisServer::start("").await, cluster(&[]).await);
+        let source = &redis.endpoint;
+        // Returns the features that both runs name.
+        let named = |login: &str, code, error| {
+            let [dry, real] = ["--dry-run", "--overwrite"].map(|mode| {
+                let mut import =
+                    redis.import(&cluster.urls(0), &format!("redis://{login}HOST {mode}"));
+                run_and_assert_exit(&mut import, code, error)
+            });
+            for field in ["groups", "skipped_keys", "unsupported"] {
+                assert_eq!(dry[field], real[field]);
+            }
+            let features = real["unsupported"].as_array().expect("a list").iter();
+            Vec::from_iter(features.map(|found| found["feature"].as_str().expect("a name")))
+                .join(", ")
+        };
+        source.pipeline(&["SET text HYLL", "ZADD due 1700000000000 job"].map(parse_command)).await;
+        assert_eq!(named("", 0, ""), "");
+        source.query("ACL SETUSER reader on >s3cret ~* +@read +info +select").await;
+        assert_eq!(named("reader:s3cret@", 0, ""), "keyspace notifications");
+
+        let settings = "CONFIG SET notify-keyspace-events Ex maxmemory-policy allkeys-lru";
+        let doubtful = [settings, "SETBIT seen 7 1", "ZADD micros 1700000000000000 job"];
+        source.pipeline(&doubtful.map(parse_command)).await;
+        let all = "geospatial indexes, bitmaps, keyspace notifications, eviction";
+        assert_eq!(named("", 0, ""), all);
+        source.query("GEOADD shops 13.4 52.5 berlin").await;
+        assert_eq!(named("", 7, "the source has geospatial indexes, which"), all);
+        compare(source, &kvasir, &["text".into(), "seen".into(), "micros".into()]).await;
+
+        let library = b"#!lua name=mine\nredis.register_function('one', function() return 1 end)";
+        source.pipeline(&[command("FUNCTION LOAD", &[library])]).await;
+        assert_eq!(named("", 7, "the source has functions and"), format!("functions, {all}"));
+        source.query("PFADD visitors ada grace").await;
+        named("", 7, "1 of 6 keys");
+        let list = redis.read(&format!("redis-{}-0.skipped.ndjson", source.1.replace(':', "-")));
+        assert!(list.contains(r#""key":"visitors","type":"hyperloglog""#), "{list}");
+        assert_eq!(kvasir.query("EXISTS visitors").await, Reply::Number(0));
+    });
+}
+
+#[test]
+#[ignore = "starts real nodes and redis-server: tests/run slow"]
+fn import_across_a_recovery_fails_and_then_starts_over() {
+    run(async {
+        let (redis, (mut cluster, _)) = (RedisServer::start("").await, cluster(&[]).await);
+        let keys = fill(&redis.endpoint, 5_000).await;
+        let (servers, url) = (cluster.urls(0), "redis://HOST --state state");
+        let slow = redis.import(&servers, &format!("{url} --concurrency 1"));
+        let import = redis.start_and_wait_for_checkpoint(slow, 1).await;
+        let signal = |name: &str| {
+            let sent = Command::new("kill").args([name, &import.id().to_string()]).status();
+            assert!(sent.expect("kill runs").success());
+        };
+        signal("-STOP");
+        let lost = [cluster.id(1).await, cluster.id(2).await];
+        (1..3).for_each(|node| cluster.kill(node));
+        for (node, id) in (1..).zip(&lost) {
+            cluster.wait_for_liveness(node, id, &["down"]).await;
+        }
+        let request = Some(json!({"lost": lost, "acceptLoss": true}));
+        let (status, plan) = cluster.json(0, Method::POST, "/v1/cluster/recover", request).await;
+        assert_eq!(status, 200, "{plan}");
+        signal("-CONT");
+        assert_eq!(assert_exit(import, 1, "replicas were given up")["complete"], false);
+        let report = run_and_assert_exit(&mut redis.import(&servers, url), 7, "starting over");
+        assert_eq!((&report["stored"], &report["resumed"]), (&json!(keys.len()), &json!(0)));
     });
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
 use flate2::bufread::MultiGzDecoder;
 
+use super::unsupported;
 use crate::failure::Failure;
 
 const BUFFER_BYTES: usize = 256 * 1024;
@@ -23,19 +24,6 @@ pub enum TextEncoding {
     /// Keys and values are arbitrary bytes.
     Bytes,
 }
-
-/// File formats that cannot be imported: magic bytes, description and advice.
-const UNSUPPORTED_FORMATS: [(&[u8], &str, &str); 5] = [
-    (
-        b"PK\x03\x04",
-        "a ZIP archive or a spreadsheet (xlsx, ods)",
-        "save the sheet as CSV, or unpack the archive",
-    ),
-    (b"\xd0\xcf\x11\xe0", "an old spreadsheet (xls)", "save the sheet as CSV"),
-    (b"\x28\xb5\x2f\xfd", "compressed with zstd", "unpack it: zstd -dc FILE | kvasir import -"),
-    (b"\xfd7zXZ\0", "compressed with xz", "unpack it: xz -dc FILE | kvasir import -"),
-    (b"BZh", "compressed with bzip2", "unpack it: bzip2 -dc FILE | kvasir import -"),
-];
 
 pub struct Input {
     file: Arc<File>,
@@ -58,13 +46,15 @@ impl Input {
             bom_bytes: 0,
         };
         let start = |input: &Self| {
-            let mut start = [0; 8];
+            let mut start = [0; unsupported::START_BYTES];
             let mut reader = input.raw();
             let mut read = 0;
             while read < start.len() {
                 match reader.read(&mut start[read..]) {
                     Ok(0) => break,
                     Ok(more) => read += more,
+                    // Validation reports an error further into the file.
+                    Err(_) if read > 0 => break,
                     Err(error) => return Err(unreadable(path, &error)),
                 }
             }
@@ -72,10 +62,8 @@ impl Input {
         };
         input.is_gzip = start(&input)?.starts_with(b"\x1f\x8b");
         let start = start(&input)?;
-        for (magic, description, hint) in UNSUPPORTED_FORMATS {
-            if start.starts_with(magic) && text_encoding != Some(TextEncoding::Bytes) {
-                return Err(Failure::error(format!("{} is {description}", path.display()), hint));
-            }
+        if let Some((description, hint)) = unsupported::recognize(&start) {
+            return Err(Failure::error(format!("{} is {description}", path.display()), hint));
         }
         let bom = Encoding::for_bom(&start);
         input.bom_bytes = bom.map_or(0, |(_, length)| length as u64);
@@ -137,8 +125,9 @@ impl Input {
 
 /// Detects UTF-16 without a byte order mark: in ASCII text, every other byte is zero.
 fn guess_utf16(start: &[u8]) -> Option<&'static Encoding> {
-    let zero =
-        |from: usize| start.len() >= 4 && start.iter().skip(from).step_by(2).all(|b| *b == 0);
+    let zero = |from: usize| {
+        start.len() >= 4 && start.iter().take(8).skip(from).step_by(2).all(|b| *b == 0)
+    };
     match (zero(0), zero(1)) {
         (false, true) => Some(UTF_16LE),
         (true, false) => Some(UTF_16BE),

@@ -23,8 +23,10 @@ mod report;
 mod run;
 pub(crate) mod send;
 mod source;
+mod start;
 mod state;
 mod table;
+mod unsupported;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -37,7 +39,6 @@ use super::output::{self, Format};
 use super::{Target, duration};
 use input::TextEncoding;
 use layout::InputFormat;
-use prefix::FilePosition;
 pub use redis::RedisOptions;
 use state::ImportState;
 
@@ -68,7 +69,8 @@ duplicate keys the later line wins.
 
 An interrupted import resumes when run again. Progress is saved in FILE.kvasir-import, which is
 removed on completion. Some lines may be sent twice; this leaves no siblings, because equal
-values are returned as one.
+values are returned as one. If replicas are given up meanwhile (`kvasir ring recover`,
+--accept-loss), the import fails, and starts over when run again.
 
 Writes are blind: an existing, different value remains as a sibling. --overwrite reads each key
 first and replaces its values.
@@ -82,8 +84,9 @@ unacknowledged line.
 A URL, redis[s]://[USER[:PASSWORD]@]HOST[:PORT][/DB], names a running Redis or Valkey. Its strings,
 hashes, sets, sorted sets and lists are copied with their TTLs, and nothing is written to it. The
 bucket must be empty unless --overwrite is given. Progress is saved in
-redis-HOST-PORT-DB.kvasir-import. Keys that Kvasir cannot hold are skipped and listed, and the exit
-code is then 7.")]
+redis-HOST-PORT-DB.kvasir-import. Keys that Kvasir cannot hold or use, such as streams and
+HyperLogLogs, are skipped and listed. The exit code is then 7, as it is for loaded functions and
+geospatial indexes. To import an RDB or AOF file, load it into a Redis or Valkey first.")]
 pub struct Import {
     /// The file to read, - for standard input, or a redis:// or rediss:// URL
     #[arg(value_name = "FILE|URL", value_parser = PathBufValueParser::new().map(file))]
@@ -219,16 +222,11 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
     if let (Some(state), Some(path)) = (&earlier, &state_path) {
         state.check(path, &arguments.file, arguments.bucket())?;
     }
-    let position = earlier.as_ref().map_or(FilePosition::default(), |state| state.place);
-    if position.lines > 0 {
-        let lines = output::grouped(position.lines);
-        eprintln!("resuming the previous import after line {lines}");
-    }
     let checked = check::check(arguments)?;
     if let (Some(state), Some(path)) = (&earlier, &state_path) {
         state.check_format(path, checked.format)?;
     }
-    let run = run::ImportRun::new(arguments, checked, state_path, position)?;
+    let run = run::ImportRun::new(arguments, checked, state_path, earlier).await?;
     let (report, failure) = run.finish().await;
     match arguments.target.output {
         Format::Table => output::print_line(&report.summary_line("pairs"))?,

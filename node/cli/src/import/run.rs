@@ -17,8 +17,10 @@ use super::prefix::{AckedPrefix, FilePosition};
 use super::report::ImportReport;
 use super::send::{Sender, StoredPair, WINDOW_BYTES};
 use super::source::{RecordReader, SourceError, memory_size};
+use super::start::{ImportStart, cluster_state};
 use super::state::ImportState;
 use crate::failure::{Exit, Failure};
+use crate::output;
 
 /// The most lines that may be acknowledged after the first unacknowledged one.
 const WINDOW_LINES: usize = 8 * 1024;
@@ -41,6 +43,7 @@ pub struct ImportRun<'a> {
     acks: Option<AcksFile>,
     sender: Rc<Sender>,
     prefix: AckedPrefix,
+    start: ImportStart,
     saved: FilePosition,
     bytes_in_flight: usize,
     reading: bool,
@@ -50,14 +53,23 @@ pub struct ImportRun<'a> {
 }
 
 impl<'a> ImportRun<'a> {
-    pub fn new(
+    pub async fn new(
         arguments: &'a Import,
         CheckedInput { source, format, duplicates, bytes }: CheckedInput,
         state_path: Option<PathBuf>,
-        position: FilePosition,
+        earlier: Option<ImportState>,
     ) -> Result<Self, Failure> {
         let sender = Sender::new(arguments, arguments.bucket())?;
         let acks = arguments.acks.as_deref().map(AcksFile::open).transpose()?;
+        let cluster = cluster_state(&sender.client).await?;
+        let (position, start) = match earlier.filter(|state| state.start.may_resume(&cluster)) {
+            Some(state) => (state.place, state.start),
+            None => (FilePosition::default(), ImportStart::at(&cluster)),
+        };
+        if position.lines > 0 {
+            let lines = output::grouped(position.lines);
+            eprintln!("resuming the previous import after line {lines}");
+        }
         Ok(Self {
             arguments,
             source,
@@ -67,6 +79,7 @@ impl<'a> ImportRun<'a> {
             acks,
             sender: Rc::new(sender),
             prefix: AckedPrefix::starting_at(position),
+            start,
             saved: position,
             bytes_in_flight: 0,
             reading: true,
@@ -81,7 +94,10 @@ impl<'a> ImportRun<'a> {
         let concurrency = self.arguments.concurrency as usize;
         let elapsed = drive(&mut self, concurrency).await;
         self.save();
-        let failure = self.failure.take().map(|(_, failure)| failure);
+        let failure = match self.failure.take() {
+            Some((_, failure)) => Some(failure),
+            None => self.start.confirm(&self.sender.client).await.err(),
+        };
         self.report.complete = failure.is_none();
         if let (None, Some(path)) = (&failure, &self.state_path) {
             std::fs::remove_file(path).ok();
@@ -200,7 +216,7 @@ impl ImportJob<'static> for ImportRun<'_> {
                     "restore the file and run the same command again",
                 )
             })
-            .and_then(|state| state.save(path));
+            .and_then(|state| state.with_start(&self.start).save(path));
         match saved {
             Ok(()) => self.saved = position,
             Err(failure) => self.stop(failure),

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::layout::InputFormat;
 use super::prefix::FilePosition;
+use super::start::ImportStart;
 use crate::failure::Failure;
 use crate::state_file::{self, DIGEST_WINDOW, FORMAT, digest, unusable, with_suffix};
 
@@ -33,6 +34,8 @@ pub struct ImportState {
     before: String,
     /// Where to resume.
     pub place: FilePosition,
+    #[serde(default)]
+    pub start: ImportStart,
 }
 
 impl ImportState {
@@ -56,7 +59,12 @@ impl ImportState {
                 position.bytes.min(DIGEST_WINDOW),
             )?,
             place: position,
+            start: ImportStart::default(),
         })
+    }
+
+    pub fn with_start(self, start: &ImportStart) -> Self {
+        Self { start: start.clone(), ..self }
     }
 
     /// Reads a state file. Returns `None` if it does not exist.
@@ -75,7 +83,7 @@ impl ImportState {
             Self::new(input, bucket, self.form.as_deref(), self.place).map_err(|error| {
                 unusable(path, &format!("{}: {error}", input.display()), STATE_FLAG)
             })?;
-        if current != *self {
+        if current.with_start(&self.start) != *self {
             return Err(unusable(
                 path,
                 &format!("{} has changed since the previous run", input.display()),

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use clap::Parser;
+use kvasir_core::id::ClusterId;
+use kvasir_core::ring::BucketSettings;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -23,6 +25,10 @@ struct FakeServer {
     requests: Cell<u32>,
     dies_after: Cell<Option<u32>>,
     rejected_key: RefCell<Option<String>>,
+    /// The number of writes after which the cluster gives up its replicas, and with them all keys.
+    loses_after: Cell<Option<u32>>,
+    losses: Cell<u64>,
+    cluster: Cell<u8>,
 }
 
 impl FakeServer {
@@ -36,6 +42,16 @@ impl FakeServer {
             }
         });
         url
+    }
+
+    fn bucket_list(&self) -> String {
+        let (id, losses) = (ClusterId::from_bytes([self.cluster.get(); 16]), self.losses.get());
+        let body = serde_json::json!({
+            "epoch": 1 + losses, "lossEpoch": (losses > 0).then_some(1 + losses), "buckets": {},
+            "cluster": {"id": id, "name": "c"}, "defaults": BucketSettings::default(),
+        });
+        let body = body.to_string();
+        format!("HTTP/1.1 200 X\r\ncontent-length: {}\r\n\r\n{body}", body.len())
     }
 
     async fn serve_connection(self: Rc<Self>, stream: TcpStream) {
@@ -60,6 +76,14 @@ impl FakeServer {
             }
             let mut body = vec![0; length];
             stream.read_exact(&mut body).await.unwrap();
+            if target == "/v1/buckets" {
+                stream.write_all(self.bucket_list().as_bytes()).await.unwrap();
+                continue;
+            }
+            if self.loses_after.get() == Some(self.requests.get()) {
+                self.losses.set(self.losses.get() + 1);
+                self.stored.borrow_mut().clear();
+            }
             self.requests.set(self.requests.get() + 1);
             if self.dies_after.get().is_some_and(|after| self.requests.get() > after) {
                 return;
@@ -189,11 +213,6 @@ fn import_reads_common_encodings_and_gzip() {
     let utf16 = |text: &str, bytes: fn(u16) -> [u8; 2], bom: &[u8]| {
         [bom.to_vec(), text.encode_utf16().flat_map(bytes).collect()].concat()
     };
-    let gzip = |text: &[u8]| {
-        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
-        std::io::Write::write_all(&mut encoder, text).unwrap();
-        encoder.finish().unwrap()
-    };
     let plain = "key,value\r\ncaf\u{e9},1\r\n";
     let latin = b"key,value\r\ncaf\xe9,1\r\n".to_vec();
     let cases: [(Vec<u8>, &[&str]); 8] = [
@@ -246,5 +265,81 @@ fn import_fails_as_unavailable_without_a_server() {
         let failure = start(&file, &url, &["--timeout", "300ms"]).await.unwrap_err();
         assert_eq!(failure.exit, Exit::Unavailable);
         assert!(failure.hint.contains("to resume"), "{failure}");
+    });
+}
+
+fn gzip(text: &[u8]) -> Vec<u8> {
+    let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+    std::io::Write::write_all(&mut encoder, text).unwrap();
+    encoder.finish().unwrap()
+}
+
+#[test]
+fn import_fails_after_a_loss_and_then_starts_over() {
+    run(async {
+        let dir = tempfile::tempdir().unwrap();
+        let (file, server) = (words(&dir), Rc::new(FakeServer::default()));
+        server.loses_after.set(Some(200));
+        let url = server.clone().serve().await;
+        let failure = start(&file, &url, &[]).await.unwrap_err();
+        assert!(failure.message.contains("replicas were given up"), "{failure}");
+        assert_eq!(start(&file, &url, &[]).await, Ok(Exit::Ok));
+        assert_complete(&server.stored);
+    });
+}
+
+#[test]
+fn interrupted_import_starts_over_after_a_loss_or_in_another_cluster() {
+    for (losses, cluster) in [(1, 0), (0, 1)] {
+        run(async {
+            let dir = tempfile::tempdir().unwrap();
+            let (file, server) = (words(&dir), Rc::new(FakeServer::default()));
+            *server.rejected_key.borrow_mut() = Some("word-300".into());
+            let url = server.clone().serve().await;
+            assert!(start(&file, &url, &[]).await.is_err());
+            *server.rejected_key.borrow_mut() = None;
+            server.stored.borrow_mut().clear();
+            server.losses.set(losses);
+            server.cluster.set(cluster);
+            assert_eq!(start(&file, &url, &[]).await, Ok(Exit::Ok));
+            assert_complete(&server.stored);
+        });
+    }
+}
+
+#[test]
+fn files_of_redis_are_refused_with_any_options() {
+    let rdb =
+        b"REDIS0010\xfa\tredis-ver\x067.0.15\xfa\nredis-bits\xc0@\xfe\0\0\tsession:1\x01a\xff";
+    let mut tar = tar::Builder::new(Vec::new());
+    tar.append_data(&mut tar::Header::new_gnu(), "dump.rdb", &b""[..]).unwrap();
+    let files: [(&[u8], &str, &str); 8] = [
+        (rdb, "an RDB file", "--dbfilename"),
+        (b"REDIS0003\xfe\0\0\tsession:1\x01a\xff", "an RDB file", "--dbfilename"),
+        (b"VALKEY080\xfa\nvalkey-ver\x059.0.0", "an RDB file", "--dbfilename"),
+        (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "an AOF file", "--appendonly"),
+        (b"#TS:1700000000\r\n*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "an AOF file", "--appendonly"),
+        (b"file appendonly.aof.1.base.rdb seq 1 type b\n", "an AOF file", "--appendonly"),
+        (b"\x28\xb5\x2f\xfd\0\tREDIS0010", "compressed with zstd", "unpack it"),
+        (&tar.into_inner().unwrap(), "a tar archive", "unpack it"),
+    ];
+    let options: [&[&str]; 4] =
+        [&[], &["--encoding", "bytes"], &["--format", "tsv"], &["--encoding", "windows-1252"]];
+    run(async {
+        let (dir, server) = (tempfile::tempdir().unwrap(), Rc::new(FakeServer::default()));
+        let (file, url) = (dir.path().join("file"), server.clone().serve().await);
+        for (bytes, message, hint) in files {
+            for (bytes, options) in
+                options.iter().flat_map(|o| [(bytes.to_vec(), o), (gzip(bytes), o)])
+            {
+                std::fs::write(&file, bytes).unwrap();
+                let failure = start(&file, &url, options).await.unwrap_err();
+                assert!(
+                    failure.message.contains(message) && failure.hint.contains(hint),
+                    "{failure}"
+                );
+            }
+        }
+        assert_eq!(server.requests.get(), 0);
     });
 }

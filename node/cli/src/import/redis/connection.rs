@@ -20,7 +20,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// Error codes that are worth retrying.
 const TRANSIENT_CODES: [&str; 5] = ["LOADING", "BUSY", "MASTERDOWN", "TRYAGAIN", "CLUSTERDOWN"];
-pub const GRANT_ADVICE: &str = "allow the source's user `~* +@read +info +select`";
+pub const GRANT_ADVICE: &str = "allow the source's user `~* +@read +info +select +config|get`";
 /// The advice when the saved cursor has become invalid.
 pub const RESTART_ADVICE: &str = "start over with --restart --overwrite";
 
@@ -28,7 +28,7 @@ pub const RESTART_ADVICE: &str = "start over with --restart --overwrite";
 pub struct ServerInfo(BTreeMap<String, String>);
 
 impl ServerInfo {
-    fn parse(text: &str) -> Self {
+    pub fn parse(text: &str) -> Self {
         let fields = text.lines().filter_map(|line| line.split_once(':'));
         Self(fields.map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
     }

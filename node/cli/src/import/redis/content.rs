@@ -56,24 +56,56 @@ impl KeyType {
 }
 
 pub(super) enum KeyContent {
-    Value { bytes: u64, value: ImportValue, fields: Vec<Bytes> },
+    Value {
+        bytes: u64,
+        value: ImportValue,
+        fields: Vec<Bytes>,
+        has_geohashes: bool,
+    },
+    /// A string that only the `PF` commands can read.
+    HyperLogLog(u64),
     TooLarge(u64),
     Gone,
     Other(Reply),
 }
 
-/// Parses the reply to a key's read command, or in a dry run to a string's length command.
+/// Returns the command that reads enough of a string to recognize a HyperLogLog.
+pub(super) fn head_command(key: &[u8]) -> Vec<&[u8]> {
+    vec![b"GETRANGE", key, b"0", b"15"]
+}
+
+/// Parses the replies to a string's length command and [`head_command`], which a dry run sends.
+pub(super) fn parse_string_head(length: Reply, head: Reply) -> KeyContent {
+    match (length, head) {
+        (Reply::Integer(length @ 0..), Reply::Text(head)) => string(length as u64, head),
+        (Reply::Integer(_), other) | (other, _) => KeyContent::Other(other),
+    }
+}
+
+fn string(bytes: u64, value: Bytes) -> KeyContent {
+    // The header of a HyperLogLog has 16 bytes: a name, an encoding, three zeros and a count.
+    if value.len() >= 16 && matches!(value[..8], [b'H', b'Y', b'L', b'L', 0 | 1, 0, 0, 0]) {
+        return KeyContent::HyperLogLog(bytes);
+    }
+    let value = ImportValue::plain(value);
+    KeyContent::Value { bytes, value, fields: Vec::new(), has_geohashes: false }
+}
+
+/// Whether a score could be a geohash: an integer of up to 52 bits. Those below 2^44 would lie in the
+/// Southern Ocean, and are far more likely to be counts or times in milliseconds.
+fn is_geohash(score: &[u8]) -> bool {
+    let score = std::str::from_utf8(score).ok().and_then(|text| text.parse::<f64>().ok());
+    score.is_some_and(|score| {
+        score.fract() == 0.0 && (1_u64 << 44..1_u64 << 52).contains(&(score as u64))
+    })
+}
+
+/// Parses the reply to a key's read command.
 pub(super) fn parse_content(kind: KeyType, reply: Reply, max_bytes: usize) -> KeyContent {
-    let string = |bytes, value| KeyContent::Value {
-        bytes,
-        value: ImportValue::plain(value),
-        fields: Vec::new(),
-    };
     match (kind, reply) {
         (_, Reply::TooLarge { bytes, .. }) => KeyContent::TooLarge(bytes),
         (KeyType::String, Reply::Nil) => KeyContent::Gone,
         (KeyType::String, Reply::Text(value)) => string(value.len() as u64, value),
-        (KeyType::String, Reply::Integer(length @ 0..)) => string(length as u64, Bytes::new()),
         (kind, Reply::Array(elements)) if kind != KeyType::String => {
             parse_collection(kind, elements, max_bytes)
         }
@@ -100,6 +132,7 @@ fn parse_collection(kind: KeyType, elements: Vec<Reply>, max_bytes: usize) -> Ke
         return KeyContent::TooLarge(bytes);
     }
     let (pairs, mut fields) = (texts.chunks_exact(2), Vec::new());
+    let has_geohashes = kind == KeyType::SortedSet && pairs.clone().all(|p| is_geohash(&p[1]));
     let value = match kind {
         _ if count == 0 => return KeyContent::Gone,
         KeyType::Hash => {
@@ -121,5 +154,5 @@ fn parse_collection(kind: KeyType, elements: Vec<Reply>, max_bytes: usize) -> Ke
         content_type: Some(json::MEDIA_TYPE.to_owned()),
         ..ImportValue::plain(value)
     };
-    KeyContent::Value { bytes, value, fields }
+    KeyContent::Value { bytes, value, fields, has_geohashes }
 }

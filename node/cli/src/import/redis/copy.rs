@@ -8,6 +8,7 @@ use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{self, LocalBoxStream, StreamExt};
 use kvasir_admin_api::Problem;
@@ -48,6 +49,8 @@ struct Page {
     pending: usize,
     copied: Vec<(KeyType, u64)>,
     skipped: Vec<SkippedKey>,
+    /// The sorted sets whose scores look like geohashes.
+    geohashes: Vec<Bytes>,
     /// The cursor after this page. Set once all its keys are read.
     cursor: Option<String>,
 }
@@ -104,11 +107,16 @@ impl Copier {
         let (chunks, started) = (chunks.boxed_local(), Instant::now());
         let mut job = RedisJob { copier: self, chunks, sender, total, sent: 0, started };
         let elapsed = drive(&mut job, concurrency).await;
+        if self.failure.is_some() {
+            self.save();
+        } else if let Some(sender) = sender {
+            // If this fails, the last saved state stays, because the final cursor must not be saved.
+            self.failure = self.state.start().confirm(&sender.client).await.err();
+        }
         self.report.complete = self.failure.is_none();
         self.report = self.report.with_elapsed(elapsed);
-        match &self.state_path {
-            Some(path) if self.report.complete => drop(std::fs::remove_file(path)),
-            _ => self.save(),
+        if let Some(path) = self.state_path.as_ref().filter(|_| self.report.complete) {
+            std::fs::remove_file(path).ok();
         }
         self.failure.take().map_or(Ok(()), Err)
     }
@@ -135,7 +143,9 @@ impl Copier {
         for item in items {
             match item {
                 ScanItem::Copy(entry) => {
-                    self.pages[page_index].pending += 1;
+                    let page = &mut self.pages[page_index];
+                    page.pending += 1;
+                    page.geohashes.extend(entry.has_geohashes.then(|| entry.key.clone()));
                     self.pending_bytes += entry.value.bytes.len();
                     self.queue.push_back((self.first_page + page_index, entry));
                 }
@@ -165,7 +175,7 @@ impl Copier {
 
     /// Moves the state past the pages that are done.
     fn advance(&mut self) {
-        while let Some(Page { pending: 0, cursor: Some(cursor), copied, skipped }) =
+        while let Some(Page { pending: 0, cursor: Some(cursor), copied, skipped, geohashes }) =
             self.pages.front()
         {
             // After a failure, do not save the final cursor. It equals the initial one, so a
@@ -182,6 +192,7 @@ impl Copier {
             let totals = &mut self.state.totals;
             copied.iter().for_each(|(kind, bytes)| totals.count(kind.name(), None, *bytes));
             skipped.iter().for_each(|key| totals.skip(key));
+            geohashes.iter().for_each(|key| totals.geohashes.add(key));
             self.state.cursor.clone_from(cursor);
             self.pages.pop_front();
             self.first_page += 1;
@@ -273,7 +284,7 @@ impl<'a> ImportJob<'a> for RedisJob<'a, '_> {
 async fn store(
     sender: Option<&Sender>,
     number: u64,
-    Entry { key, kind, bytes, value, ttl }: Entry,
+    Entry { key, kind, bytes, value, ttl, .. }: Entry,
     started: Instant,
 ) -> Result<(KeyOutcome, u32), Failure> {
     let Some(sender) = sender else { return Ok((KeyOutcome::Copied(kind, bytes), 0)) };

@@ -2,7 +2,7 @@
 //! the user allows overwriting.
 
 use hyper::Method;
-use kvasir_admin_api::{BucketList, BucketResponse, routes};
+use kvasir_admin_api::{BucketResponse, routes};
 use kvasir_core::ring::{DATABASES, Mode};
 use serde::de::DeserializeOwned;
 
@@ -30,13 +30,6 @@ pub enum ExpectedContents {
     /// Not empty, because an earlier run stored keys.
     Keys,
     Anything,
-}
-
-/// Returns the cluster ID, with which a resumed import verifies that it writes to the same cluster.
-pub async fn cluster_id(client: &Client) -> Result<Option<String>, Failure> {
-    let list: BucketList =
-        parse_reply(client, &client.send(&ApiRequest::get("/v1/buckets")).await?)?;
-    Ok(list.cluster.map(|cluster| cluster.id.to_string()))
 }
 
 /// Checks the bucket, and declares it if it is an unused Redis database.

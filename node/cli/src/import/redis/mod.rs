@@ -2,13 +2,15 @@
 //!
 //! The source is scanned and never written to (`scan.rs`). Keys are sent the same way as for a
 //! file, and the checkpoint is a `SCAN` cursor (`copy.rs`). A key that Kvasir cannot store
-//! unchanged is skipped entirely and reported (`skipped.rs`).
+//! unchanged is skipped entirely and reported (`skipped.rs`). So is what the source uses besides
+//! keys (`features.rs`).
 
 mod address;
 mod connection;
 mod content;
 mod copy;
 mod destination;
+mod features;
 mod resp;
 mod scan;
 mod skipped;
@@ -25,6 +27,7 @@ use kvasir_core::limits::{COLLECTION_DEFAULT_MAX_BYTES, VALUE_HARD_MAX_BYTES};
 
 use super::Import;
 use super::send::Sender;
+use super::start::{ImportStart, cluster_state};
 use crate::credentials::read_pem_option;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
@@ -33,6 +36,7 @@ use address::{PASSWORD_ENV, RedisAddress};
 use connection::Connection;
 use copy::Copier;
 use destination::ExpectedContents;
+use features::SourceFeatures;
 use scan::Scanner;
 use skipped::SkippedFile;
 use state::RedisImportState;
@@ -149,8 +153,9 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
     };
     let sender = (!options.dry_run).then(|| Sender::new(arguments, bucket)).transpose()?;
     let wire = options.wire(&address)?;
-    let source = Connection::open(address, wire, arguments.timeout).await?;
+    let mut source = Connection::open(address, wire, arguments.timeout).await?;
     let total = inspect_source(&source, options.shard)?;
+    let features = SourceFeatures::read(&mut source).await?;
     let state = RedisImportState::at_start(&source, bucket);
     let mut copier = match &sender {
         Some(sender) => prepare(arguments, sender, state, &source.address.file_stem()).await?,
@@ -171,6 +176,7 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
         report: &copier.report,
         skipped: copier.state.totals.skipped(),
         totals: &copier.state.totals,
+        unsupported: features.findings(&copier.state.totals.geohashes),
         skipped_file: skipped_file.map(|skipped_file| skipped_file.path.display().to_string()),
     };
     match arguments.target.output {
@@ -218,13 +224,16 @@ async fn prepare(
     stem: &str,
 ) -> Result<Copier, Failure> {
     let path = arguments.state.clone().unwrap_or_else(|| format!("{stem}.kvasir-import").into());
-    start.cluster = destination::cluster_id(&sender.client).await?;
+    let cluster = cluster_state(&sender.client).await?;
+    ImportStart { cluster: start.cluster, epoch: start.epoch } = ImportStart::at(&cluster);
     let earlier = match arguments.restart {
         true => state_file::check_discardable::<RedisImportState>(&path).map(|()| None)?,
         false => start.load_previous(&path)?,
     };
+    let may_have_keys = arguments.overwrite || earlier.is_some();
+    let earlier = earlier.filter(|state| state.start().may_resume(&cluster));
     let expected = match &earlier {
-        None if !arguments.overwrite => ExpectedContents::Empty,
+        None if !may_have_keys => ExpectedContents::Empty,
         Some(state) if state.totals.copied() > 0 => ExpectedContents::Keys,
         _ => ExpectedContents::Anything,
     };

@@ -12,7 +12,7 @@ use kvasir_core::redis::ELEMENT_OVERHEAD_BYTES;
 use tokio::time::Instant;
 
 use super::connection::{Connection, SMALL_REPLY_LIMITS, error_code};
-use super::content::{KeyContent, KeyType, parse_content};
+use super::content::{KeyContent, KeyType, head_command, parse_content, parse_string_head};
 use super::resp::{Pipeline, Reply, ReplyLimits};
 use super::skipped::{SkipReason, SkippedKey};
 use crate::failure::Failure;
@@ -34,8 +34,10 @@ pub struct Entry {
     pub kind: KeyType,
     /// The size of the string, or of all elements.
     pub bytes: u64,
-    /// Empty in a dry run.
+    /// In a dry run, only the start of a string.
     pub value: ImportValue,
+    /// Whether it is a sorted set that may be a geospatial index.
+    pub has_geohashes: bool,
     /// The remaining TTL in milliseconds, and when it was read. Unlike an expiry time, this does
     /// not depend on the source's clock.
     pub ttl: Option<(u64, Instant)>,
@@ -261,11 +263,12 @@ impl Scanner {
             && let Some(measured) = self.unread.pop_front()
         {
             let MeasuredKey { key, kind, .. } = &measured;
-            let command = match self.dry_run && *kind == KeyType::String {
-                true => kind.length_command(key),
-                false => kind.read_command(key),
-            };
-            pipeline.push(&command, ReplyLimits::uniform(self.max_bytes(*kind)));
+            if self.dry_run && *kind == KeyType::String {
+                pipeline.push(&kind.length_command(key), SMALL_REPLY_LIMITS);
+                pipeline.push(&head_command(key), SMALL_REPLY_LIMITS);
+            } else {
+                pipeline.push(&kind.read_command(key), ReplyLimits::uniform(self.max_bytes(*kind)));
+            }
             // Send `PTTL` after the read, so that a key that expires in between counts as gone.
             pipeline.push(&[b"PTTL", key], SMALL_REPLY_LIMITS);
             bytes += measured.bytes;
@@ -275,12 +278,21 @@ impl Scanner {
         let (now, mut hashes) = (Instant::now(), Vec::new());
         for MeasuredKey { key, kind, .. } in requested {
             let mut next = || replies.next().unwrap_or(Reply::Nil);
-            match (parse_content(kind, next(), self.max_bytes(kind)), next()) {
+            let content = match self.dry_run && kind == KeyType::String {
+                true => parse_string_head(next(), next()),
+                false => parse_content(kind, next(), self.max_bytes(kind)),
+            };
+            match (content, next()) {
                 (KeyContent::Gone, _) | (_, Reply::Integer(-2)) => self.items.push(ScanItem::Gone),
                 (KeyContent::TooLarge(bytes), _) => self.skip_too_large(&key, kind, Some(bytes)),
-                (KeyContent::Value { bytes, value, fields }, Reply::Integer(ms)) => {
+                (KeyContent::HyperLogLog(bytes), _) => {
+                    let reason = SkipReason::UnsupportedType;
+                    let detail = "Kvasir has no HyperLogLog; save its PFCOUNT, or use a set";
+                    self.skip(&key, "hyperloglog", Some(bytes), reason, detail);
+                }
+                (KeyContent::Value { bytes, value, fields, has_geohashes }, Reply::Integer(ms)) => {
                     let ttl = u64::try_from(ms).ok().map(|ms| (ms, now));
-                    let entry = Entry { key, kind, bytes, value, ttl };
+                    let entry = Entry { key, kind, bytes, value, has_geohashes, ttl };
                     match self.has_field_ttls && kind == KeyType::Hash {
                         true => hashes.push((entry, fields)),
                         false => self.items.push(ScanItem::Copy(entry)),

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use super::features::GeohashKeys;
 use crate::failure::Failure;
 use crate::import::acks::text_or_base64;
 use crate::overwrite;
@@ -89,6 +90,8 @@ pub struct Totals {
     pub groups: Vec<KeyGroup>,
     /// The first keys that were skipped.
     pub skipped_keys: Vec<SkippedKey>,
+    #[serde(default, skip_serializing_if = "GeohashKeys::is_empty")]
+    pub geohashes: GeohashKeys,
 }
 
 impl Totals {

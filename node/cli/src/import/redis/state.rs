@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::connection::{Connection, RESTART_ADVICE};
 use super::skipped::Totals;
 use crate::failure::Failure;
+use crate::import::start::ImportStart;
 use crate::state_file::{self, FORMAT, unusable};
 
 /// The cursor at the start and at the end of a scan.
@@ -19,6 +20,9 @@ pub struct RedisImportState {
     pub source: String,
     run_id: Option<String>,
     pub cluster: Option<String>,
+    /// With `cluster`, the [`ImportStart`].
+    #[serde(default)]
+    pub epoch: u64,
     pub bucket: String,
     pub cursor: String,
     pub totals: Totals,
@@ -33,11 +37,16 @@ impl RedisImportState {
             source: source.address.to_string(),
             run_id: source.info.run_id().map(str::to_owned),
             cluster: None,
+            epoch: 0,
             bucket: bucket.to_owned(),
             cursor: START.to_owned(),
             totals: Totals::default(),
             skipped_file_bytes: 0,
         }
+    }
+
+    pub fn start(&self) -> ImportStart {
+        ImportStart { cluster: self.cluster.clone(), epoch: self.epoch }
     }
 
     /// Loads the state of an earlier run of the same import. Returns `None` if there is no file.

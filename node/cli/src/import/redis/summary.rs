@@ -6,6 +6,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use serde::Serialize;
 
+use super::features::Finding;
 use super::skipped::{KeyGroup, SkipReason, SkippedKey, Totals};
 use crate::failure::{Exit, Failure};
 use crate::import::report::ImportReport;
@@ -25,13 +26,14 @@ pub struct Summary<'a> {
     pub skipped: u64,
     #[serde(flatten)]
     pub totals: &'a Totals,
+    pub unsupported: Vec<Finding>,
     /// The file that lists all skipped keys.
     pub skipped_file: Option<String>,
 }
 
 impl Summary<'_> {
     pub fn text(&self) -> String {
-        let (Totals { groups, skipped_keys }, mut parts) = (self.totals, Vec::new());
+        let (Totals { groups, skipped_keys, .. }, mut parts) = (self.totals, Vec::new());
         if !groups.is_empty() {
             let rows = groups.iter().map(|group| self.group_row(group)).collect();
             parts.push(output::table(
@@ -47,6 +49,11 @@ impl Summary<'_> {
                 table += &format!("\nand {} more", output::grouped(more));
             }
             parts.push(table);
+        }
+        if !self.unsupported.is_empty() {
+            let row = |found: &Finding| vec![found.feature.to_owned(), found.detail.clone()];
+            let rows = self.unsupported.iter().map(row).collect();
+            parts.push(output::table(&["NOT SUPPORTED", "WHY"], &[], rows));
         }
         let skipped = output::grouped(self.skipped);
         parts.push(match self.dry_run {
@@ -75,7 +82,14 @@ impl Summary<'_> {
     /// Returns the exit status of a completed import.
     pub fn exit(&self) -> Result<Exit, Failure> {
         if self.skipped == 0 {
-            return Ok(Exit::Ok);
+            let unusable = self.unsupported.iter().filter(|found| found.unusable_data);
+            let names = Vec::from_iter(unusable.map(|found| found.feature));
+            if names.is_empty() {
+                return Ok(Exit::Ok);
+            }
+            let message = format!("the source has {}, which Kvasir lacks", names.join(" and "));
+            let hint = "no key is skipped, but change the application before it uses Kvasir";
+            return Err(Failure::new(Exit::Skipped, message, hint));
         }
         let total = output::grouped(self.skipped + self.totals.copied());
         let verb_phrase = if self.dry_run { "cannot be imported" } else { "could not be imported" };

@@ -149,6 +149,24 @@ async fn scan_skips_oversized_keys_without_reading_them() {
 }
 
 #[tokio::test]
+async fn scan_skips_hyperloglogs_but_not_text_that_begins_alike() {
+    let script = [
+        INFO,
+        ("SCAN 0 COUNT 1000", &page(0, "counter text")),
+        ("TYPE counter", "+string"),
+        ("TYPE text", "+string"),
+        ("STRLEN counter", ":18"),
+        ("STRLEN text", ":18"),
+        ("GET counter", "$18\r\nHYLL\x01\0\0\0\0\0\0\0\0\0\0\0\x7f\x7f"),
+        ("PTTL counter", ":-1"),
+        ("GET text", "+HYLL is not a word"),
+        ("PTTL text", ":-1"),
+    ];
+    let expected = ["UnsupportedType Some(18)", "HYLL is not a word None"];
+    assert_eq!(scan("", &script).await.unwrap(), expected);
+}
+
+#[tokio::test]
 async fn scan_skips_hashes_with_field_ttls() {
     let copied = r#"{"type":"hash","value":{"a":"1","b":"2"}} None"#;
     for (reply, expected) in [
