@@ -12,6 +12,7 @@
 use std::rc::Rc;
 
 use kvasir_core::ring::document::buckets::{DeclareOutcome, declare};
+use kvasir_core::ring::document::restore::{RestoreRefused, is_outdated};
 use kvasir_core::ring::{BucketName, Document, Mode, RestoreLock, SealedDocument, SettingsChange};
 use tokio::sync::mpsc;
 
@@ -93,6 +94,9 @@ fn plan_restore(
     let mut lock = lock.cloned();
     let floor_us = lock.as_mut().and_then(|lock| lock.fence_floor_us.take()).unwrap_or(0);
     let restores = newest.restores.with_lock(newest.epoch, id, lock.as_ref())?;
+    if lock.is_some() && is_outdated(id, newest.loss_epoch()) {
+        return Err(RestoreRefused::Outdated.into());
+    }
     if restores == newest.restores {
         return Ok(DeclareOutcome::Unchanged);
     }
