@@ -73,7 +73,7 @@ http:
 # The Redis interface. It uses the timeouts and memory limits of the `http` section.
 redis:
   # Listen address (host:port) for Redis clients, such as 127.0.0.1:6379. If null, the interface is
-  # disabled. Must be a loopback address unless access.file is set.
+  # disabled. Must be a loopback address unless access.file or access.unauthenticated is set.
   listen: null
   # Maximum Redis connections per worker. Further connections are rejected.
   connections_max: 1024
@@ -130,7 +130,8 @@ tls:
   # reloaded when they change. If null, all connections are plaintext.
   dir: null
   # TLS level between nodes: off, prefer (TLS, falling back to plaintext) or require (mutual TLS).
-  peers: prefer
+  # If null, require on a node that had a certificate when it entered its cluster, otherwise prefer.
+  peers: null
   # TLS level of the HTTP API: off, prefer (TLS or plaintext) or require.
   http: prefer
   # TLS level of the admin API: off, prefer (TLS or plaintext) or require.
@@ -149,6 +150,9 @@ access:
   # Whether loopback listeners serve protected routes without the admin token. Set to false behind a
   # local proxy, whose clients would all appear to be local. Ignored with access.file.
   trust_loopback: true
+  # Lets a new node start although other machines can use one of its ports without credentials. Also
+  # read from KVASIR_UNAUTHENTICATED, which older versions ignore.
+  unauthenticated: false
 
 # Gossip membership and the phi accrual failure detector.
 gossip:

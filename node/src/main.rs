@@ -65,9 +65,7 @@ fn main() -> ExitCode {
             }
             Err(failure) => cli::finish(Err(failure)),
         },
-        Command::Config(command) => {
-            cli::finish(cli::configuration::run(&command, serve::check_tls))
-        }
+        Command::Config(command) => cli::finish(cli::configuration::run(&command, serve::check)),
         Command::Recover(arguments) => cli::finish(cli::recover::run(&arguments)),
         Command::Dev(arguments) => dev::run(&arguments),
         Command::Client(command) => cli::run(&command),

@@ -51,6 +51,7 @@ spec:
             - {name: KVASIR_PEER__LISTEN, value: "0.0.0.0:8099"}
             - {name: KVASIR_ADMIN__LISTEN, value: "0.0.0.0:9098"}
             - {name: KVASIR_ADMIN__TOKEN_FILE, value: /secret/token}
+            - {name: KVASIR_UNAUTHENTICATED, value: "true"}
           ports: [{name: http, containerPort: 8098}, {name: peer, containerPort: 8099}, {name: admin, containerPort: 9098}]
           startupProbe: {httpGet: {path: /startupz, port: admin}, periodSeconds: 1, failureThreshold: 120}
           readinessProbe: {httpGet: {path: /readyz, port: admin}, periodSeconds: 2}

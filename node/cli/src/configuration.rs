@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 use super::failure::{Exit, Failure};
 use super::output;
-use kvasir_config::{self as config, Config, TlsConfig};
+use kvasir_config::{self as config, Config, OpenPorts};
 
 /// Configuration sources, in increasing precedence.
 #[derive(Debug, Clone, Default, Args)]
@@ -24,11 +24,14 @@ pub struct Sources {
 #[command(after_help = "Examples:
   kvasir serve --single-node
   kvasir serve --config node.yaml
-  kvasir serve --set node.data_dir=/var/lib/kvasir --set node.advertise=node1 --set http.listen=0.0.0.0:8098
+  kvasir serve --set node.data_dir=/var/lib/kvasir --set tls.dir=tls --set access.file=access.yaml
   KVASIR_STORAGE__CACHE_BYTES=1GiB kvasir serve -c node.yaml
 
 Configuration sources, in increasing precedence: defaults, the file, KVASIR_SECTION__KEY
 environment variables, --set. Run `kvasir init` once to form a cluster of several nodes.
+
+A new node that listens beyond loopback needs access.file and tls.dir, or else
+access.unauthenticated=true. Without them it prints the commands that create these files.
 
 SIGTERM or Ctrl-C shuts the node down gracefully. Exit codes: 0 stopped, 1 error, 2 usage, 65
 corrupted data, 74 disk failure.")]
@@ -109,10 +112,11 @@ impl Sources {
     }
 }
 
-/// Runs `kvasir config`. `check_tls` loads certificates as a node does.
+/// Runs `kvasir config`. `check_node` loads certificates as a node does, and returns the ports for
+/// which it would be refused.
 pub fn run(
     command: &ConfigCommand,
-    check_tls: impl Fn(&TlsConfig) -> Result<(), String>,
+    check_node: impl Fn(&Config) -> Result<Option<OpenPorts>, String>,
 ) -> Result<Exit, Failure> {
     match command {
         ConfigCommand::Schema => output::print_json(&schemars::schema_for!(Config))?,
@@ -127,9 +131,15 @@ pub fn run(
                 .as_deref()
                 .filter(|file| exists_or_warn("access.file", file))
                 .map_or(Ok(()), check_users)?;
-            if config.tls.dir.as_deref().is_some_and(|dir| exists_or_warn("tls.dir", dir)) {
-                check_tls(&config.tls)
-                    .map_err(|reason| invalid_config(&format!("tls.dir: {reason}")))?;
+            if let Some(dir) = &config.tls.dir {
+                exists_or_warn("tls.dir", dir);
+            }
+            let checked = check_node(&config);
+            let open = checked.map_err(|reason| invalid_config(&format!("tls.dir: {reason}")))?;
+            if let Some(refusal) = open {
+                // A `Failure` has one line of advice, and this has commands.
+                eprintln!("error: {refusal}");
+                return Ok(Exit::Usage);
             }
             if !check.quiet {
                 let text = serde_yaml::to_string(&config).map_err(|error| {
@@ -188,7 +198,7 @@ mod tests {
         let sources =
             Sources { file: None, settings: vec![format!("access.file={}", file.display())] };
         let check = ConfigCommand::Check(Check { sources, named: None, quiet: true });
-        let run = |command| run(command, |_| Ok(()));
+        let run = |command| run(command, |_| Ok(None));
         assert!(run(&check).is_ok());
         std::fs::write(&file, "users: {ops: {certificate: true, cluster: view}}").unwrap();
         assert!(run(&check).is_ok());

@@ -1,5 +1,7 @@
 //! Validation of a node's configuration.
 
+mod open_ports;
+
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time;
@@ -9,6 +11,7 @@ use kvasir_core::merkle::{BITS_MAX, BITS_MIN};
 use kvasir_core::ring::FeatureLevel;
 
 use super::{Config, ConfigError};
+pub use open_ports::OpenPorts;
 
 impl Config {
     /// Rejects an unusable configuration, naming the first invalid field and its allowed values.
@@ -181,11 +184,12 @@ impl Config {
             if [http, peer, admin].iter().any(|other| ports_conflict(redis, other)) {
                 return invalid("redis.listen", "must not share its port with another listener");
             }
-            if !is_loopback(redis) && self.access.file.is_none() {
+            if !is_loopback(redis) && self.access.file.is_none() && !self.access.unauthenticated {
                 return invalid(
                     "redis.listen",
                     "must be a loopback address such as 127.0.0.1:6379, because the Redis port \
-                     has no authentication without access.file",
+                     has no authentication without access.file; access.unauthenticated=true \
+                     opens it to everyone",
                 );
             }
         }

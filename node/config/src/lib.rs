@@ -21,7 +21,11 @@ use kvasir_storage::{Compression, StoreOptions};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-pub use load::{ConfigError, FEATURE_LEVEL_VARIABLE, STOPPED_HOST_VARIABLE, load, parse};
+pub use check::OpenPorts;
+pub use load::{
+    ConfigError, FEATURE_LEVEL_VARIABLE, STOPPED_HOST_VARIABLE, UNAUTHENTICATED_VARIABLE, load,
+    parse,
+};
 pub use redis::RedisConfig;
 pub use security::{AccessConfig, TlsConfig, TlsLevel};
 pub use slow_log::SlowLogConfig;

@@ -11,6 +11,12 @@ const FILE_MAX_BYTES: u64 = 1 << 20;
 const ENV_PREFIX: &str = "KVASIR_";
 /// Sets `node.feature_level_max`. It has no section, so a version without that setting still starts.
 pub const FEATURE_LEVEL_VARIABLE: &str = "KVASIR_FEATURE_LEVEL_MAX";
+/// Sets `access.unauthenticated`, and has no section for the same reason.
+pub const UNAUTHENTICATED_VARIABLE: &str = "KVASIR_UNAUTHENTICATED";
+const ALIASES: [(&str, &str); 2] = [
+    (FEATURE_LEVEL_VARIABLE, "node.feature_level_max"),
+    (UNAUTHENTICATED_VARIABLE, "access.unauthenticated"),
+];
 /// Keeps the node with this `node.advertise` stopped. It names a host, because the pods of a
 /// StatefulSet share their environment.
 pub const STOPPED_HOST_VARIABLE: &str = "KVASIR_STOPPED_HOST";
@@ -77,8 +83,8 @@ pub fn parse(
     }
     let mut overlays: Vec<(String, String, String)> = environment
         .filter_map(|(name, raw_value)| {
-            if name == FEATURE_LEVEL_VARIABLE && !raw_value.is_empty() {
-                return Some((name, "node.feature_level_max".to_owned(), raw_value));
+            if let Some((_, path)) = ALIASES.iter().find(|(alias, _)| *alias == name) {
+                return (!raw_value.is_empty()).then(|| (name, (*path).to_owned(), raw_value));
             }
             let path = name.strip_prefix(ENV_PREFIX)?.to_lowercase();
             // Variables without a section belong to the CLI.

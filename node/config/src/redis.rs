@@ -13,7 +13,8 @@ use crate::{Config, Size};
 #[serde(deny_unknown_fields, default)]
 pub struct RedisConfig {
     /// Listen address (`host:port`) for Redis clients, such as `127.0.0.1:6379`. If unset, the
-    /// interface is disabled. Must be a loopback address unless `access.file` is set.
+    /// interface is disabled. Must be a loopback address unless `access.file` or
+    /// `access.unauthenticated` is set.
     pub listen: Option<String>,
     /// Maximum Redis connections per worker. Further connections are rejected.
     pub connections_max: u32,

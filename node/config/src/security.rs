@@ -15,8 +15,9 @@ pub struct TlsConfig {
     /// The files are reloaded when they change. If unset, all connections are plaintext.
     pub dir: Option<PathBuf>,
     /// TLS level between nodes. With `prefer`, a node tries TLS first. With `require`, peers must
-    /// present a certificate of the same cluster.
-    pub peers: TlsLevel,
+    /// present a certificate of the same cluster. If unset, `require` on a node that had a
+    /// certificate when it entered its cluster, and otherwise `prefer`.
+    pub peers: Option<TlsLevel>,
     /// TLS level of the HTTP API.
     pub http: TlsLevel,
     /// TLS level of the admin API.
@@ -43,7 +44,7 @@ impl TlsConfig {
         let Some(levels) = levels else { return Ok(self.clone()) };
         Ok(Self {
             dir: self.dir.clone(),
-            peers: levels.peers.unwrap_or(self.peers),
+            peers: levels.peers.or(self.peers),
             http: levels.http.unwrap_or(self.http),
             admin: levels.admin.unwrap_or(self.admin),
             redis: levels.redis.unwrap_or(self.redis),
@@ -88,10 +89,14 @@ pub struct AccessConfig {
     /// behind a local proxy, whose clients would all appear to be local. Ignored with
     /// `access.file`.
     pub trust_loopback: bool,
+    /// Lets a new node start although other machines can use one of its ports without credentials.
+    /// It turns off no authentication that is configured. Also read from `KVASIR_UNAUTHENTICATED`,
+    /// which older versions ignore.
+    pub unauthenticated: bool,
 }
 
 impl Default for AccessConfig {
     fn default() -> Self {
-        Self { file: None, allow_plain: false, trust_loopback: true }
+        Self { file: None, allow_plain: false, trust_loopback: true, unauthenticated: false }
     }
 }

@@ -175,7 +175,7 @@ fn plain_yaml_scalars_are_parsed_as_the_field_type() {
     let text = "tls: {peers: off}\nnode: {rack: 01, zone: no, machine: 1.10}\nworkers: {pack: off}";
     let Config { tls, node, workers, .. } =
         parse("file", text, &["node.weight=5".into()], no_env()).unwrap();
-    assert_eq!((tls.peers, workers.pack), (TlsLevel::Off, false));
+    assert_eq!((tls.peers, workers.pack), (Some(TlsLevel::Off), false));
     assert_eq!([node.rack, node.zone, node.machine], ["01", "no", "1.10"]);
     let error = parse_error("tls:\n  peers: never\n");
     assert!(error.contains("line 2") && !error.contains('\n'), "{error}");

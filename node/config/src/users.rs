@@ -132,16 +132,14 @@ impl AccessFile {
     }
 }
 
-/// Builds the user for unauthenticated clients. By default they may view the cluster's state, as
-/// they can without an access file, because probes, the operator and `kvasir status` rely on it.
+/// Builds the user for unauthenticated clients. Like any other, it has only what its entry grants.
 fn anonymous_user(entry: UserEntry) -> Result<User, String> {
     if !entry.tokens.is_empty() || entry.certificate {
         let reason =
             "is reserved for unauthenticated clients and cannot have tokens or a certificate";
         return Err(format!("users.{ANONYMOUS}: {reason}. try: another name"));
     }
-    let cluster = entry.cluster.or(Some(ClusterRoleEntry::View));
-    user(ANONYMOUS.to_owned(), UserEntry { cluster, ..entry })
+    user(ANONYMOUS.to_owned(), entry)
 }
 
 fn user(name: String, entry: UserEntry) -> Result<User, String> {
@@ -207,14 +205,14 @@ mod tests {
         assert_eq!(file.user_for_certificate(&names).map(|user| &*user.name), Some("shop"));
         assert_eq!(
             file.anonymous().cluster,
-            ClusterRole::View,
+            ClusterRole::None,
             "the default for anonymous clients"
         );
         assert_eq!(file.anonymous().missing_rights(b"log-1", Rights::READ), Rights::READ);
-        let open = "users: {anonymous: {grants: [{bucket: \"*\", may: [read]}], cluster: none}}";
+        let open = "users: {anonymous: {grants: [{bucket: \"*\", may: [read]}], cluster: view}}";
         let open = rules(open).unwrap();
         assert_eq!(open.anonymous().missing_rights(b"x", Rights::READ), Rights::NONE);
-        assert_eq!(open.anonymous().cluster, ClusterRole::None);
+        assert_eq!(open.anonymous().cluster, ClusterRole::View);
     }
 
     #[test]

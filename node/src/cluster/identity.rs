@@ -4,8 +4,8 @@
 
 use kvasir_core::consensus::{Acceptor, AcceptorState, StateError};
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::Handovers;
-use kvasir_storage::{Disk, IoFailure, OpenError};
+use kvasir_core::ring::{FeatureLevel, Handovers};
+use kvasir_storage::{Disk, IoFailure, OpenError, meta};
 use rand::Rng;
 use std::path::Path;
 
@@ -70,6 +70,14 @@ pub fn establish(
     files.replace_blocking(FILE, &acceptor.state().encode())?;
     let identity = Identity { node: acceptor.state().node, boot: acceptor.state().boot };
     Ok((identity, acceptor))
+}
+
+/// Whether the data directory holds a cluster, or a vote for forming one. Changes nothing, and does
+/// not need the directory to exist. Blocks, so call it only at startup.
+pub fn holds_cluster(disk: &dyn Disk, dir: &Path) -> Result<bool, IdentityError> {
+    let stored = meta::load_versioned(disk, &dir.join(FILE), FeatureLevel::LATEST.0.into())?;
+    let state = stored.map(|bytes| AcceptorState::decode(&bytes)).transpose()?;
+    Ok(state.is_some_and(|state| state.chosen.is_some() || state.init.is_some()))
 }
 
 /// Returns the secret of the volume's cluster, if any. Blocks, so call it only at startup.

@@ -6,11 +6,13 @@
 //! current-thread runtime; all share one store. Workers are not pinned to cores, because pinning
 //! cost 7 to 15% more CPU time and a tenth of the read throughput.
 //!
-//! Exit codes: 0 after a clean stop, 65 for corrupt data, 74 for a disk failure, otherwise 1.
+//! Exit codes: 0 after a clean stop, 2 for refused settings, 65 for corrupt data, 74 for a disk
+//! failure, otherwise 1.
 
 pub mod access_file;
 pub mod admin;
 mod background;
+mod closed;
 mod dns;
 mod first_start;
 pub mod logging;
@@ -44,10 +46,11 @@ use crate::faults::Faults;
 use crate::shared::NodeContext;
 use crate::tls::Tls;
 use crate::world::World;
+use closed::PeerSecurity;
+pub use closed::check;
 use dns::DnsCache;
 use net::{SystemClock, TcpNet};
 use node::{ControlParts, StartError, Worker};
-pub use tls::check as check_tls;
 
 /// The data is corrupt (`EX_DATAERR`).
 pub const EXIT_DATA: u8 = 65;
@@ -68,6 +71,11 @@ pub fn run(config: Config, faults: Faults, single_node: bool) -> ExitCode {
     };
     match ended {
         Ok(code) => code,
+        // Not logged as well, because its commands are meant to be copied.
+        Err(StartError::OpenPorts(refusal)) => {
+            eprintln!("kvasir serve: {refusal}");
+            ExitCode::from(2)
+        }
         Err(error) => {
             tracing::error!(%error, "the node did not start");
             eprintln!("kvasir serve: {error}");
@@ -146,8 +154,8 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
     let workers = config.workers.threads(cores);
     let (config, workers) = memory::fit(with_default_machine(config), workers, memory::limit());
     let config = Arc::new(bounds::fit_to_file_limit(config, workers as u64)?);
-    let tls = tls::open(&config.tls)?;
-    let world = real_world(faults, tls.clone())?;
+    let security = PeerSecurity::for_start(&config)?;
+    let world = real_world(faults, security.tls.clone())?;
     let (drain, draining) = watch::channel(false);
     let local = LocalSet::new();
     runtime()?.block_on(local.run_until(async {
@@ -165,6 +173,7 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
         };
         let (shared, parts) =
             opened.map_err(|_| StartError::Thread("opening the volume was aborted".to_string()))??;
+        security.record(&config.node.data_dir)?;
         let control_world = world(0);
         let mut ports = vec![&config.http.listen[..], &config.peer.listen, &config.admin.listen];
         ports.extend(config.redis.listen.as_deref());
@@ -180,7 +189,7 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
         tokio::task::spawn_local(crate::cluster::run(control.clone(), inbox));
         tokio::task::spawn_local(admin);
         tokio::task::spawn_local(inspect::record_history(shared.clone(), control.clone()));
-        if let Some(tls) = tls {
+        if let Some(tls) = security.tls {
             tokio::task::spawn_local(tls::reload_periodically(tls));
         }
         tracing::info!(
@@ -190,7 +199,7 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
             workers,
             "the node is up"
         );
-first_start::run(&control, single_node).await?;
+        first_start::run(&control, single_node).await?;
         let handles = (shared.clone(), control.clone());
         let maintenance_task =
             tokio::task::spawn_local(async move { node::maintain_stores(&handles.0, &handles.1).await });

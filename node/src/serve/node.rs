@@ -29,7 +29,7 @@ use crate::cluster::discovery::Discovery;
 use crate::cluster::stale_data::{StaleData, StaleMarker};
 use crate::cluster::tenures::Tenures;
 use crate::cluster::{Control, ControlHandle, IdentityError, generations, identity};
-use crate::config::{AccessConfig, Config, ConfigError};
+use crate::config::{AccessConfig, Config, ConfigError, OpenPorts};
 use crate::coordinator;
 use crate::diagnosis::hot_keys::KeySampler;
 use crate::diagnosis::slow_log::SlowLog;
@@ -93,6 +93,8 @@ pub enum StartError {
     ForeignFile(String),
     #[error("{0}")]
     Tls(#[from] TlsError),
+    #[error("{0}")]
+    OpenPorts(#[from] OpenPorts),
     #[error(
         "cannot listen on {address}: {error}. try: another port, or stop the process that uses it"
     )]

@@ -1,36 +1,21 @@
-//! Loads the process's certificates at startup, and reloads them while it runs.
+//! Reports the process's certificates, and reloads them while it runs.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::net::SystemClock;
-use super::node::StartError;
-use crate::config::{TlsConfig, TlsLevel};
+use crate::config::TlsLevel;
 use crate::tls::{PORTS, Tls};
 use crate::world::Clock;
 
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 
-fn now() -> SystemTime {
+pub fn now() -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(SystemClock.wall_ms())
 }
 
-/// Loads the certificates. Returns `None` if TLS is not configured.
-pub fn open(config: &TlsConfig) -> Result<Option<Arc<Tls>>, StartError> {
-    let tls = Tls::open(config, now())?;
-    if let Some(tls) = &tls {
-        log_summary(tls);
-    }
-    Ok(tls)
-}
-
-/// Checks that a node would start with these certificates.
-pub fn check(config: &TlsConfig) -> Result<(), String> {
-    Tls::open(config, now()).map(drop).map_err(|error| error.to_string())
-}
-
-fn log_summary(tls: &Tls) {
+pub fn log_summary(tls: &Tls) {
     let summary = tls.summary();
     let levels = PORTS.iter().zip(summary.levels);
     let levels: Vec<_> = levels.map(|(port, level)| format!("{}={level}", port.name())).collect();

@@ -56,7 +56,7 @@ struct State {
 
 impl State {
     fn new(files: TlsFiles, levels: TlsConfig, now: SystemTime) -> Result<Self, TlsError> {
-        let strict = levels.peers == TlsLevel::Require;
+        let strict = levels.peers == Some(TlsLevel::Require);
         let credentials = Credentials::new(&files, strict, now)?;
         if strict && credentials.peers.is_none() {
             let reason = "the certificate has no name kvasir:peer:..., which identifies the nodes of a \
@@ -73,7 +73,10 @@ impl State {
         let reason = if old.is_signed_by_ca && !new.is_signed_by_ca {
             "the certificate cannot be verified by any CA in ca.crt. try: add its CA to ca.crt \
              first, and its intermediates to tls.crt"
-        } else if old.peers.is_some() && new.peers.is_none() && self.levels.peers != TlsLevel::Off {
+        } else if old.peers.is_some()
+            && new.peers.is_none()
+            && self.levels.peers != Some(TlsLevel::Off)
+        {
             "the certificate has no name kvasir:peer:..., so peer connections would fall back to \
              plaintext. try: a certificate issued by kvasir cert node, or set the TLS level of \
              peers to off"
@@ -181,7 +184,7 @@ impl Tls {
         let state = self.state.load();
         match port {
             Port::Peers if state.credentials.peers.is_none() => TlsLevel::Off,
-            Port::Peers => state.levels.peers,
+            Port::Peers => state.levels.peers.unwrap_or_default(),
             Port::Http => state.levels.http,
             Port::Admin => state.levels.admin,
             Port::Redis => state.levels.redis,

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod backup;
+mod closed;
 mod datacenters;
 mod dev;
 mod hosts;

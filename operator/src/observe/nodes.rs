@@ -64,18 +64,42 @@ async fn query_nodes(
     if !pods.iter().any(needs_token) {
         return Ok(pods);
     }
-    let credentials = &Credentials::read(context.client, cluster).await?;
+    let mounted = pods.iter().map(|pod| pod.tls_secret.clone()).collect();
+    let credentials = Credentials::read(context.client, cluster).await?;
+    let credentials = &credentials.also_trusting(context.client, cluster, mounted).await?;
     let queries = pods.into_iter().map(|pod| async move {
         if !needs_token(&pod) {
             return pod;
         }
         let host = (!pod.tls_secret.is_empty()).then(|| names::service_host(cluster));
-        match credentials.client(context.nodes, host.as_deref()) {
+        let pod = match credentials.client(context.nodes, host.as_deref()) {
             Ok(nodes) => query_node(&nodes, pod, operation).await,
             Err(reason) => ObservedPod { node: ObservedNode::Denied(reason), ..pod },
+        };
+        match &pod.node {
+            ObservedNode::Unreachable(error) if host.is_some() && pod.node_ready => {
+                let reason = format!("it needs TLS, which fails; check the certificate: {error}");
+                query_despite_tls_failure(context.nodes, pod, operation, reason).await
+            }
+            _ => pod,
         }
     });
     Ok(stream::iter(queries).buffered(MAX_CONCURRENT_QUERIES).collect().await)
+}
+
+/// Asks again in plaintext and without the token, so that a running node with an unusable
+/// certificate is not taken to be down.
+async fn query_despite_tls_failure(
+    nodes: &NodeAdmin,
+    pod: ObservedPod,
+    operation: Option<&str>,
+    reason: String,
+) -> ObservedPod {
+    let mut pod = query_node(nodes, pod, operation).await;
+    if let ObservedNode::Denied(denial) = &mut pod.node {
+        *denial = reason;
+    }
+    pod
 }
 
 /// A bucket's settings, and the node that reported them.

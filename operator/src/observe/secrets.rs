@@ -1,5 +1,7 @@
 //! Reads Secrets, including the operator's credentials for the nodes.
 
+use std::collections::BTreeSet;
+
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::Api;
 use kube::{Client, ResourceExt};
@@ -52,10 +54,14 @@ pub async fn read_for_cluster<T>(
     read_managed(client, cluster, name, |live| compare::has_other_owner(cluster, live), read).await
 }
 
+fn ca_secret(cluster: &KVCluster) -> Option<String> {
+    let tls = cluster.spec.tls.as_ref()?;
+    Some(tls.secret_name.clone().unwrap_or_else(|| names::tls_secret(cluster)))
+}
+
 /// Reads the CA certificates with which clients verify the nodes.
 pub async fn read_ca(client: &Client, cluster: &KVCluster) -> Result<Option<String>, kube::Error> {
-    let Some(tls) = &cluster.spec.tls else { return Ok(None) };
-    let name = tls.secret_name.clone().unwrap_or_else(|| names::tls_secret(cluster));
+    let (Some(tls), Some(name)) = (&cluster.spec.tls, ca_secret(cluster)) else { return Ok(None) };
     let secret = read_for_cluster(client, cluster, name, trusted_cas).await?;
     Ok(secret.content.filter(|_| !(secret.has_other_owner && tls.is_kept())))
 }
@@ -74,6 +80,23 @@ impl Credentials {
             token: secret.content.filter(|_| !secret.has_other_owner),
             ca: read_ca(client, cluster).await?,
         })
+    }
+
+    /// Also trusts the CAs in these Secrets. While the spec names a new one, pods still present
+    /// certificates from the one that they mount.
+    pub async fn also_trusting(
+        mut self,
+        client: &Client,
+        cluster: &KVCluster,
+        mut secrets: BTreeSet<String>,
+    ) -> Result<Self, kube::Error> {
+        secrets.retain(|name| !name.is_empty() && Some(name) != ca_secret(cluster).as_ref());
+        for name in secrets {
+            if let Some(ca) = get(client, cluster, &name).await?.as_ref().and_then(trusted_cas) {
+                self.ca = Some(format!("{}\n{ca}", self.ca.unwrap_or_default()));
+            }
+        }
+        Ok(self)
     }
 
     /// Returns a client that sends the token. With `host`, it connects only over TLS, to a node

@@ -206,7 +206,7 @@ pub enum Blocker {
     AccessInvalid(String),
     #[error(
         "{pod} does not accept the operator's admin token: {why}; a changed Secret {secret} takes up to two \
-         minutes to reach the pods; if this lasts longer, delete the Secret so that the operator recreates it"
+         minutes to reach the pods; if the token is refused for longer, delete the Secret so that the operator recreates it"
     )]
     Unauthorized { pod: String, secret: String, why: String },
     /// Kubernetes cannot create or start a pod.

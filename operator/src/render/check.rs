@@ -60,7 +60,7 @@ impl SpecError {
 }
 
 /// Settings that the operator passes in the container's environment.
-const RESERVED_SETTINGS: [(&str, &[&str]); 4] = [
+const RESERVED_SETTINGS: [(&str, &[&str]); 5] = [
     (
         "node",
         &[
@@ -78,6 +78,7 @@ const RESERVED_SETTINGS: [(&str, &[&str]); 4] = [
     ("http", &["listen"]),
     ("peer", &["listen"]),
     ("admin", &["listen", "token_file"]),
+    ("access", &["unauthenticated"]),
 ];
 
 /// Fields of the pod spec that cannot be overridden.
@@ -216,7 +217,7 @@ fn check_settings(spec: &KVClusterSpec, errors: &mut Vec<SpecError>) {
         let reserved = RESERVED_SETTINGS.iter().find(|(name, _)| name == section);
         let reserved = match section.as_str() {
             "tls" if spec.tls.is_some() => &["dir"][..],
-            "access" if spec.access.is_some() => &["file"],
+            "access" if spec.access.is_some() => &["file", "unauthenticated"],
             "redis" if spec.client_service.redis => &["listen"],
             _ => reserved.map_or(&[][..], |(_, keys)| keys),
         };

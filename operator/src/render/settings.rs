@@ -1,6 +1,6 @@
 //! Checks `spec.config` with the parser that nodes of the operator's version use.
 
-use kvasir_config::ConfigError;
+use kvasir_config::{ConfigError, UNAUTHENTICATED_VARIABLE};
 use serde_json::json;
 
 use super::{config, racks, workload};
@@ -14,6 +14,8 @@ pub fn error(cluster: &KVCluster) -> Option<String> {
         let environment = variables.iter().filter_map(|variable| {
             Some((variable["name"].as_str()?.to_owned(), variable["value"].as_str()?.to_owned()))
         });
+        // The operator's opt-out is no reason to accept a Redis port without `spec.access`.
+        let environment = environment.filter(|(name, _)| name != UNAUTHENTICATED_VARIABLE);
         kvasir_config::parse("spec.config", &config::text(config), &[], environment).err()
     };
     let error = parse(&cluster.spec.config)?;

@@ -112,6 +112,7 @@ fn environment_settings_are_reserved_in_config() {
         let Some(setting) = name.strip_prefix("KVASIR_").filter(is_setting) else {
             continue;
         };
+        let setting = setting.replace("UNAUTHENTICATED", "ACCESS__UNAUTHENTICATED");
         let (section, key) = setting.split_once("__").unwrap();
         let (section, key) = (section.to_lowercase(), key.to_lowercase());
         let config = json!({"config": {section.as_str(): {key.as_str(): "x"}}});
@@ -484,6 +485,34 @@ fn service_account_name_selects_an_existing_account() {
         (&pod["serviceAccountName"], &pod["automountServiceAccountToken"]),
         (&json!("mine"), &json!(false))
     );
+}
+
+#[test]
+fn only_clusters_with_an_open_port_get_the_opt_out() {
+    let variable = |spec: &Value, name: &str| {
+        let set = render_kind(&cluster(spec.clone()), "StatefulSet");
+        let all = set["spec"]["template"]["spec"]["containers"][0]["env"].as_array().unwrap();
+        all.iter().find(|variable| variable["name"] == name).map(|found| found["value"].clone())
+    };
+    let own_secret = json!({"access": {}, "tls": {"secretName": "certs"}});
+    for (spec, is_open) in [
+        (json!({}), true),
+        (json!({"tls": {}}), true),
+        (json!({"access": {}}), true),
+        (json!({"access": {}, "tls": {"peers": "Prefer"}}), true),
+        (own_secret.clone(), true),
+        (json!({"access": {}, "tls": {}}), false),
+    ] {
+        let expected = is_open.then(|| json!("true"));
+        assert_eq!(variable(&spec, "KVASIR_UNAUTHENTICATED"), expected, "{spec}");
+    }
+    assert_eq!(variable(&own_secret, "KVASIR_TLS__PEERS"), Some(json!("prefer")));
+    let chosen = json!({"tls": {"secretName": "certs"}, "config": {"tls": {"peers": "require"}}});
+    assert_eq!(variable(&chosen, "KVASIR_TLS__PEERS"), None);
+    let by_hand = cluster(json!({"config": {"access": {"unauthenticated": false}}}));
+    assert_eq!(check(&by_hand.spec), [SpecError::ReservedSetting("access.unauthenticated".into())]);
+    let redis = cluster(json!({"config": {"redis": {"listen": "0.0.0.0:6379"}}}));
+    assert!(super::settings::error(&redis).unwrap().starts_with("spec.config.redis.listen"));
 }
 
 #[test]

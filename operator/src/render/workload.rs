@@ -6,7 +6,7 @@
 use serde_json::{Value, json};
 
 use super::{add_metadata, config, hash, metadata, names, object, overlay, racks, volume_metadata};
-use crate::crd::{KVCluster, Rack, USUAL_WEIGHT};
+use crate::crd::{KVCluster, Rack, TlsLevel, USUAL_WEIGHT};
 
 const DATA_DIR: &str = "/var/lib/kvasir";
 const CONFIG_DIR: &str = "/etc/kvasir/config";
@@ -321,9 +321,37 @@ fn environment(cluster: &KVCluster, rack: &Rack) -> Value {
     let level = level.map(|max| env_var(kvasir_config::FEATURE_LEVEL_VARIABLE, max.to_string()));
     if let Some(all) = all.as_array_mut() {
         all.extend(weight.into_iter().chain(redis).chain(level));
-        all.extend(cli_defaults(cluster).into_iter().map(|(name, value)| env_var(name, value)));
+        let others = security_defaults(cluster).into_iter().chain(cli_defaults(cluster));
+        all.extend(others.map(|(name, value)| env_var(name, value)));
     }
     all
+}
+
+/// Lets a node on a new volume enter a cluster that does not authenticate every port. These
+/// variables are not among the hashed inputs, because running nodes do not need them.
+fn security_defaults(cluster: &KVCluster) -> Vec<(&'static str, String)> {
+    let mut all = Vec::new();
+    if cluster.spec.access.is_none() || !requires_peer_certificates(cluster) {
+        all.push((kvasir_config::UNAUTHENTICATED_VARIABLE, "true".to_owned()));
+    }
+    // The user's own Secret may be rolling out, so that some peers have no certificate from its CA
+    // yet. Its key `levels` overrides this.
+    let has_own_secret = cluster.spec.tls.as_ref().is_some_and(|tls| !tls.is_kept());
+    if has_own_secret && cluster.spec.config.get("tls").is_none_or(|tls| tls["peers"].is_null()) {
+        all.push(("KVASIR_TLS__PEERS", "prefer".to_owned()));
+    }
+    all
+}
+
+/// Whether the level between nodes is known to be `Require`, now and once the spec is reached.
+fn requires_peer_certificates(cluster: &KVCluster) -> bool {
+    let Some(tls) = cluster.spec.tls.as_ref().filter(|tls| tls.is_kept()) else { return false };
+    let is_reached = cluster.status.as_ref().is_none_or(|status| match &status.tls {
+        Some(current) => current.peers == TlsLevel::Require,
+        // Only a cluster without nodes starts at the level of its spec.
+        None => status.cluster_id.is_none() && status.node_statuses.is_empty(),
+    });
+    is_reached && tls.levels().peers == TlsLevel::Require
 }
 
 /// Lets `kubectl exec POD -- kvasir ...` work without options.

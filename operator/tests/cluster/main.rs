@@ -19,6 +19,7 @@ mod blocked;
 mod buckets;
 mod certificates;
 mod checkpoint;
+mod closed;
 mod datacenters;
 mod etcd_rollback;
 mod gitops;

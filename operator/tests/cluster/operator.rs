@@ -71,6 +71,9 @@ impl Transport for FakeNodeTransport {
         request: Request<Full<Bytes>>,
     ) -> ResponseFuture<'a> {
         Box::pin(async move {
+            if tls.is_some() && self.world.faults().handshakes_fail {
+                return Err("certificate expired".to_owned());
+            }
             let (head, body) = request.into_parts();
             let bytes = body.collect().await.map_err(|never| never.to_string())?.to_bytes();
             let body: Value = serde_json::from_slice(&bytes).unwrap_or(Value::Null);

@@ -58,6 +58,7 @@ impl Testbed {
         for (node, member) in cluster.nodes.iter_mut().enumerate() {
             member.command_prefix = Network::nsenter_prefix(node);
         }
+        cluster.set("access.unauthenticated=true");
         cluster.start_all().await;
         cluster.form(NODES, REPLICATION_FACTOR).await;
         let mut testbed = Self { cluster, network, probe_keys: Vec::new(), volumes };

@@ -317,7 +317,7 @@ mod tests {
         let text = secured[0].configuration(&secured).unwrap();
         let config = kvasir_config::parse("generated", &text, &[], std::iter::empty()).unwrap();
         assert_eq!(config.tls.dir.as_deref(), Some(Path::new("d/tls/node")));
-        assert_eq!(config.tls.peers, kvasir_config::TlsLevel::Require);
+        assert_eq!(config.tls.peers, Some(kvasir_config::TlsLevel::Require));
         let ca = ("KVASIR_CA", "d/tls/node/ca.crt".to_owned());
         assert_eq!(
             client_env(&secured)[1..],

@@ -53,7 +53,13 @@ fn test_node(ca: &Authority, name: &str, level: TlsLevel) -> TestNode {
 
 fn open_tls(dir: &Path, level: TlsLevel) -> Result<Arc<Tls>, TlsError> {
     let dir = Some(dir.to_path_buf());
-    let config = TlsConfig { dir, peers: level, http: level, admin: level, redis: level };
+    let config = crate::config::TlsConfig {
+        dir,
+        peers: Some(level),
+        http: level,
+        admin: level,
+        redis: level,
+    };
     Tls::open(&config, now()).map(|tls| tls.expect("a directory is configured"))
 }
 

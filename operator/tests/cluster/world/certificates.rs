@@ -84,6 +84,10 @@ impl NodeCertificates {
         &self.levels["peers"]
     }
 
+    pub fn is_required(&self) -> bool {
+        self.level() == "require"
+    }
+
     /// Whether the node uses plaintext for peer connections.
     pub fn is_off(&self) -> bool {
         self.level() == "off"

@@ -135,12 +135,7 @@ fn run(store: &mut Store, nodes: &mut FakeNodes, faults: &InjectedFaults, key: &
         config_error(store, key, pod).filter(|_| !faults.newer_images.contains(image));
     if faults.crashing.contains(&(key.name.clone(), image.to_owned())) || bad_setting.is_some() {
         nodes.stop(uid);
-        let health =
-            ContainerHealth { started: false, ready: false, waiting: Some("CrashLoopBackOff") };
-        let mut status = status(pod, "Running", &health);
-        status["containerStatuses"][0]["lastState"] =
-            json!({"terminated": {"exitCode": 2, "reason": "Error", "message": bad_setting}});
-        return set_status(store, key, status);
+        return crash(store, key, pod, bad_setting);
     }
     if nodes.stays_stopped(uid) || (!nodes.is_running(uid) && is_named_as_stopped(store, key)) {
         nodes.keep_stopped(uid);
@@ -175,6 +170,11 @@ fn run(store: &mut Store, nodes: &mut FakeNodes, faults: &InjectedFaults, key: &
         return set_status(store, key, status(pod, "Pending", &health));
     }
     let is_starting = !nodes.is_running(uid);
+    let is_closed = access_file.is_some()
+        && loaded_certificates.as_ref().is_some_and(NodeCertificates::is_required);
+    if is_starting && !is_closed && !nodes.holds_cluster(&volume) && !may_be_open(pod) {
+        return crash(store, key, pod, Some("a new node would be open".to_owned()));
+    }
     nodes.start(RunningNode::from_pod(pod, volume));
     if is_starting || !faults.stale_secrets.contains(&key.name) {
         nodes.load_certificates(uid, loaded_certificates);
@@ -185,6 +185,21 @@ fn run(store: &mut Store, nodes: &mut FakeNodes, faults: &InjectedFaults, key: &
     let ready = !faults.unready.contains(&key.name) && nodes.is_member(uid);
     let health = ContainerHealth { started: true, ready, waiting: None };
     set_status(store, key, with_sidecars(status(pod, "Running", &health), pod, faults));
+}
+
+fn crash(store: &mut Store, key: &Key, pod: &Value, message: Option<String>) {
+    let health =
+        ContainerHealth { started: false, ready: false, waiting: Some("CrashLoopBackOff") };
+    let mut status = status(pod, "Running", &health);
+    status["containerStatuses"][0]["lastState"] =
+        json!({"terminated": {"exitCode": 2, "reason": "Error", "message": message}});
+    set_status(store, key, status);
+}
+
+/// Whether the pod has the opt-out, or no settings at all and so listens on loopback.
+fn may_be_open(pod: &Value) -> bool {
+    let opt_out = json!({"name": kvasir_config::UNAUTHENTICATED_VARIABLE, "value": "true"});
+    pod["spec"]["containers"][0]["env"].as_array().is_none_or(|all| all.contains(&opt_out))
 }
 
 /// Adds the sidecars whose image is missing, which keep the pod pending and unready.

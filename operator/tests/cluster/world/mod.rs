@@ -46,6 +46,8 @@ pub struct InjectedFaults {
     pub unavailable_sizes: BTreeSet<String>,
     /// Kubernetes nodes whose kubelet has stopped.
     pub dead_kube_nodes: BTreeSet<String>,
+    /// Whether the operator's TLS connections to nodes fail.
+    pub handshakes_fail: bool,
 }
 
 /// A simulated Kubernetes cluster and the Kvasir nodes in it.

@@ -32,6 +32,10 @@ impl FakeNodes {
         self.running.get_mut(uid).expect("it runs").access = Some(file);
     }
 
+    pub fn holds_cluster(&self, volume: &str) -> bool {
+        self.volumes.get(volume).is_some_and(|volume| volume.document.is_some())
+    }
+
     /// Whether the node at `host` shows its state only to callers with a token.
     pub fn hides_state(&self, host: &str) -> bool {
         self.resolve(host)
