@@ -5,6 +5,7 @@
 
 mod forward;
 mod kubectl;
+mod redaction;
 mod report;
 #[cfg(test)]
 mod tests;

@@ -7,6 +7,7 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::Write;
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -16,6 +17,7 @@ use serde_json::Value;
 
 use super::forward::{self, ADMIN_PORT};
 use super::kubectl::{Kubectl, NodePod, selector};
+use super::redaction::{redact_objects, redact_text};
 use crate::failure::{Exit, Failure};
 use crate::output::print_line;
 
@@ -23,9 +25,8 @@ const LOG_TAIL_FLAG: &str = "--tail=20000";
 const LOG_BYTES_FLAG: &str = "--limit-bytes=10000000";
 const OPERATOR_SELECTOR: &str = "--selector=app.kubernetes.io/name=kvasir-operator";
 const OPERATOR_LOG: &str = "operator.log";
-const REDACTED: &str = "(redacted)";
-/// An environment variable whose name contains one of these words is redacted.
-const SECRET_WORDS: [&str; 6] = ["TOKEN", "PASSWORD", "PASSWD", "SECRET", "CREDENTIAL", "KEY"];
+/// For the archive and its entries.
+const FILE_MODE: u32 = 0o600;
 /// The kinds of object that the operator creates, except the Secret with the admin token.
 const OWNED_KINDS: &str = "statefulsets,pods,persistentvolumeclaims,services,configmaps,\
                        poddisruptionbudgets,networkpolicies,jobs,cronjobs";
@@ -36,9 +37,9 @@ const DEPENDENT_KINDS: [&str; 4] = ["kvusers", "kvbuckets", "kvbackups", "kvback
 #[derive(Debug, Args)]
 #[command(
     after_help = "The archive contains the KVCluster, its users, buckets, backups, objects and events, each
-node's logs, status and metrics, and the operator's log. Secrets are not read; token hashes and
-variables with secret-like names are redacted. Review it before sharing: it includes names,
-addresses and your labels."
+node's logs, status and metrics, and the operator's log. Secrets are not read. Tokens, credentials
+in URLs, and the variables, arguments and annotations that the operator did not set are redacted.
+Review it before sharing: it includes names, addresses and your labels."
 )]
 pub struct ReportArgs {
     /// Name of the KVCluster
@@ -59,8 +60,8 @@ impl ReportArgs {
             let message = format!("{} cannot be written: {error}", path.display());
             Failure::error(message, "pass another file to --file")
         };
-        let file = File::create_new(&path).map_err(failed)?;
-        let mut archive = Archive::new(file, folder);
+        let file = File::options().write(true).create_new(true).mode(FILE_MODE).open(&path);
+        let mut archive = Archive::new(file.map_err(failed)?, folder);
         let missing = archive.collect(kubectl, name, cluster).map_err(failed)?;
         archive.finish().map_err(failed)?;
         let mut summary = format!("wrote {} with diagnostics for {name}", path.display());
@@ -84,10 +85,11 @@ impl Archive {
 
     fn add(&mut self, name: &str, content: &[u8]) -> std::io::Result<()> {
         eprintln!("  {name}");
+        let content = redact_text(&String::from_utf8_lossy(content));
         let mut header = tar::Header::new_gnu();
         header.set_size(content.len() as u64);
-        header.set_mode(0o644);
-        self.tar.append_data(&mut header, format!("{}/{name}", self.folder), content)
+        header.set_mode(FILE_MODE);
+        self.tar.append_data(&mut header, format!("{}/{name}", self.folder), content.as_bytes())
     }
 
     /// Writes every entry. Returns the missing ones, each with the reason.
@@ -240,29 +242,8 @@ fn node_entries(pod: &NodePod) -> Vec<ArchiveEntry> {
 
 /// Pretty-prints JSON, without secrets and the API server's bookkeeping.
 fn redacted_json(mut value: Value) -> Vec<u8> {
-    scrub(&mut value);
+    redact_objects(&mut value);
     format!("{value:#}\n").into_bytes()
-}
-
-fn scrub(value: &mut Value) {
-    match value {
-        Value::Array(items) => items.iter_mut().for_each(scrub),
-        Value::Object(fields) => {
-            fields.remove("managedFields");
-            // This annotation repeats the whole object, including any secrets.
-            fields.remove("kubectl.kubernetes.io/last-applied-configuration");
-            if let Some(hashes) = fields.get_mut("tokenHashes").and_then(Value::as_array_mut) {
-                hashes.fill(REDACTED.into());
-            }
-            let name = fields.get("name").and_then(Value::as_str).unwrap_or_default();
-            let name = name.to_ascii_uppercase();
-            if SECRET_WORDS.iter().any(|word| name.contains(word)) && fields.contains_key("value") {
-                fields.insert("value".to_owned(), REDACTED.into());
-            }
-            fields.values_mut().for_each(scrub);
-        }
-        _ => {}
-    }
 }
 
 /// Formats the events of a cluster and its objects, one per line, oldest first.

@@ -65,7 +65,8 @@ impl FakeKubectl {
 }
 
 fn pod(name: &str, ready: &str) -> Value {
-    let environment = json!([{"name": "A_TOKEN", "value": "hush"}, {"name": "ZONE", "value": "a"}]);
+    let environment =
+        json!([{"name": "HTTPS_PROXY", "value": "me:hush@proxy"}, {"name": "ZONE", "value": "a"}]);
     json!({
         "metadata": {"name": name, "managedFields": [{}]},
         "spec": {"containers": [{"name": "kvasir", "env": environment}]},
@@ -206,7 +207,7 @@ fn report_lists_absent_operator_log_as_missing() {
 
 #[test]
 fn report_collects_available_data_and_redacts_secrets() {
-    let event = |name: &str| json!({"involvedObject": {"name": name}, "message": name});
+    let event = |name: &str| json!({"involvedObject": {"name": name}, "message": format!("{name} http://me:hush@proxy")});
     let pods = json!({"items": [pod("demo-a-0", "True")]});
     let objects = "statefulsets,pods,persistentvolumeclaims,services,configmaps,\
                    poddisruptionbudgets,networkpolicies,jobs,cronjobs";
@@ -225,6 +226,8 @@ fn report_collects_available_data_and_redacts_secrets() {
     let file = fake.dir.path().join("report.tar.gz");
     let args = ["report", "demo", "--file", file.to_str().unwrap()];
     fake.run(&args).unwrap();
+    let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(&file).unwrap());
+    assert_eq!(mode & 0o777, 0o600);
     let parts = unpacked(&file);
     let part = |name: &str| {
         let path = format!("kvasir-report-demo/{name}");
