@@ -275,3 +275,46 @@ fn new_node_replaces_a_member_from_old_sources() {
         write_all_types(&cluster, 3, 2).await;
     });
 }
+
+#[test]
+#[ignore = "builds an old version: tests/run upgrade"]
+fn open_cluster_stays_reachable_and_takes_only_new_nodes_that_opt_out() {
+    run(async {
+        let mut cluster = Cluster::on_loopback(&["dc1"; 4], &["workers.count=1"]);
+        for node in &mut cluster.nodes {
+            // A node takes this for the name of a public address, but it opens nothing to others.
+            node.http = node.http.replace("127.0.0.1", "127.1");
+            node.program = Some(OLD_KVASIR.clone());
+        }
+        for node in 0..3 {
+            cluster.restart_until_live(node).await;
+        }
+        cluster.form(3, 3).await;
+        let assert_open = async |cluster: &Cluster| {
+            for node in cluster.running() {
+                let path = format!("/v1/kv/b/{node}");
+                for (method, status) in [(Method::PUT, 204), (Method::GET, 200)] {
+                    let response = cluster.request(node, HttpRequest::new(method, &path)).await;
+                    assert_eq!(response.expect("a response").status, status, "node {node}");
+                }
+            }
+        };
+        for node in 0..3 {
+            switch(&mut cluster, node, false).await;
+            wait_until_safe(&cluster).await;
+            assert_open(&cluster).await;
+        }
+        wait_for(&cluster, 10, &[]).await;
+
+        cluster.nodes[3].program = None;
+        cluster.spawn(3);
+        assert_eq!(cluster.wait(3), Some(2));
+        assert!(cluster.log(3).contains("without credentials"), "{}", cluster.log(3));
+        cluster.nodes[3].env_vars.push(("KVASIR_UNAUTHENTICATED".into(), "true".into()));
+        cluster.restart_until_live(3).await;
+        let join = json!({"id": "join", "kind": "join", "node": cluster.id(3).await});
+        cluster.run_operation(0, join).await;
+        cluster.wait_until_ready(3).await;
+        assert_open(&cluster).await;
+    });
+}
