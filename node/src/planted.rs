@@ -25,6 +25,8 @@ pub enum Bug {
     EraseBeforeAck,
     /// A full hint store acknowledges writes that it drops.
     DropAtCap,
+    /// A key that fallback replicas lack is reported as missing.
+    TrustFallbacks,
     /// The Merkle tree treats a key with only tombstones as absent.
     TombstonesUnseen,
     /// Data from outdated reclaim generations is still accepted.

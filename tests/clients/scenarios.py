@@ -112,6 +112,26 @@ def updates_lose_nothing_and_can_keep_the_expiry(cluster, library):
 
 
 @for_each_library
+def updates_with_a_merge_function_lose_nothing_if_the_last_write_wins(cluster, library):
+    def add_items(name):
+        client = cluster.agent(library)
+        for number in range(50):
+            client("append", "cart", bucket=bucket, word=f"{name}{number}", merge=True)
+
+    bucket, client = f"{library.name}-last", cluster.agent(library)
+    cluster.run("bucket", "set", bucket, "--mode", "lastWriteWins")
+    in_parallel(add_items, ["a", "b"])
+    [cart] = client("get", "cart", bucket=bucket)["values"]
+    assert len(cart.split()) == 100, (library.name, len(cart.split()))
+
+    cluster.run("bucket", "set", bucket, "--atomic", "off")
+    for merge in [True, False]:
+        refusal = client.attempt("append", "cart", bucket=bucket, word="late", merge=merge)
+        assert refusal == {"error": "KvasirError", "code": None, "may_be_stored": False}
+    assert client("get", "cart", bucket=bucket)["values"] == [cart]
+
+
+@for_each_library
 def certificates_are_read_again(cluster, library):
     folder, own = cluster.folder / f"{library.name}-tls", cluster.folder / "data/tls/ca"
     cluster.run("cert", "ca", "--out", folder / "foreign")
@@ -225,13 +245,47 @@ def a_delete_without_owners_is_an_error(cluster, libraries):
 
     def check(library):
         client, expected = cluster.agent(library, KVASIR_URL=cluster.urls[first]), {"error": "NoOwnerError", "code": None}
-        until(lambda: client.attempt("get", "far", bucket="default") == expected | {"may_be_stored": False})
+        until(lambda: client.attempt("get", "far", bucket="default", sloppy=True) == expected | {"may_be_stored": False})
         until(lambda: client.attempt("delete", "far", bucket="default") == expected | {"may_be_stored": True})
         items = [{"op": "delete", "bucket": "default", "key": "far"}]
         until(lambda: client.attempt("batch", items=items) == {"results": [expected | {"may_be_stored": True}]})
 
     in_parallel(check, libraries)
     cluster.heal()
+
+
+@scenario
+def one_owner_proves_no_absence_but_accepts_updates(cluster, libraries):
+    ids = [cluster.status(node)["answeredBy"] for node in range(5)]
+
+    def find_key(library):
+        """Returns a key of which nodes 0 and 1 have one replica, and the other nodes two."""
+        client = cluster.agent(library)
+        for key in (f"split{number}" for number in itertools.count()):
+            # `where` fails for a key without a record.
+            client("delete", key, w="all")
+            owners = json.loads(cluster.run("where", library.name, key, "-o", "json").stdout)["owners"]
+            if len(set(owners) & set(ids[:2])) == 1:
+                return key
+
+    keys = in_parallel(find_key, libraries)
+    cluster.console("partition 0,1")
+
+    def check(pair):
+        library, key = pair
+        client, majority = (cluster.agent(library, KVASIR_URL=cluster.urls[node]) for node in (0, 2))
+        until(lambda: "error" not in majority.attempt("put", key, value="milk", sloppy=False))
+        until(lambda: client.attempt("get", key).get("error") == "NoOwnerError")
+        refusal = {"error": "NoOwnerError", "code": "owners_unreachable", "may_be_stored": False}
+        assert client.attempt("get", key) == client.attempt("keys") == refusal
+        assert client("batch", items=[{"op": "get", "bucket": library.name, "key": key}])["results"] == [refusal]
+        assert client("get", key, sloppy=True)["values"] == client("get", key, r=1)["values"] == []
+        assert client("append", key, word="tea", merge=True) == {"value": "tea"}
+
+    in_parallel(check, list(zip(libraries, keys, strict=True)))
+    cluster.heal()
+    for library, key in zip(libraries, keys, strict=True):
+        assert cluster.agent(library)("get", key, r="all")["values"] == ["milk", "tea"]
 
 
 @scenario

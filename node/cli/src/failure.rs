@@ -164,7 +164,7 @@ fn command_line_hint(code: &str) -> Option<&'static str> {
             "pass the context that `kvasir get BUCKET KEY -o json` prints, unchanged"
         }
         "too_many_siblings" => "merge the siblings, and put the result with the context of `get`",
-        "quorum_not_reached" | "deadline" => {
+        "quorum_not_reached" | "owners_unreachable" | "deadline" => {
             "`kvasir status` shows which nodes are down; then try again"
         }
         "overloaded" => "wait a moment, or use another node",

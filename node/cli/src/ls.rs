@@ -10,7 +10,7 @@ use serde::Serialize;
 
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
-use super::pages::{ListQuery, ListedKey, partial_page};
+use super::pages::{ListQuery, ListedKey, page};
 use super::{Target, duration, owners};
 
 const PAGE_KEYS: u64 = 1_000;
@@ -29,8 +29,8 @@ Keys are listed in hash order. A key that exists throughout appears once; a key 
 deleted during the listing may or may not appear. -o json prints one object per line, with
 key_b64 for binary keys.
 
-If no owner of some partition responds, it lists the other keys and exits with 4. A listing reads
-the whole bucket, whatever the prefix.")]
+If too few owners of some partition respond, it stops there and exits with 4; `--sloppy true` goes
+on. A listing reads the whole bucket, whatever the prefix.")]
 pub struct Ls {
     /// Name of the bucket, 1 to 255 bytes
     pub bucket: String,
@@ -46,8 +46,7 @@ pub struct Ls {
     /// Read consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
     pub r: Option<String>,
-    /// Use a sloppy quorum: count fallback replicas while owners are down [default: the bucket's
-    /// setting]
+    /// Count fallback replicas while owners are down, although keys may then be missing
     #[arg(long, value_name = "true|false")]
     pub sloppy: Option<bool>,
     /// Timeout per 1,000 keys, across all servers tried
@@ -82,7 +81,7 @@ pub async fn ls(arguments: &Ls) -> Result<Exit, Failure> {
     let (mut has_header, mut has_warned, mut has_gaps) = (false, false, false);
     loop {
         let limit = if arguments.conflicts { PAGE_KEYS } else { remaining.min(PAGE_KEYS) };
-        let mut page = partial_page(&client, &query, cursor.as_deref(), limit).await?;
+        let mut page = page(&client, &query, cursor.as_deref(), limit).await?;
         page.keys.retain(|key| !arguments.conflicts || key.siblings > 1);
         page.keys.truncate(remaining.min(PAGE_KEYS) as usize);
         page.warn_of_fallbacks(&mut has_warned);

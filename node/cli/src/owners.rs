@@ -1,18 +1,18 @@
-//! Messages for reads to which no owner of the key responded. With a sloppy quorum, fallback
-//! replicas answer such reads, but may lack data that the owners hold.
+//! Messages for reads to which too few owners responded. With a sloppy quorum, fallback replicas
+//! answer such reads, but may lack data that the owners hold.
 
 use crate::failure::{Exit, Failure};
 
 pub const HEADER: &str = kvasir_client::failover::OWNERS_HEADER;
 /// Printed when such a read still finds a value.
 pub const STALE_WARNING: &str =
-    "warning: no owner of the key responded; this comes from fallback replicas and may be outdated";
+    "warning: too few owners responded, so fallback replicas were read; this may be outdated";
 
-/// Builds the error "no owner of `keys` responded, so `consequence`".
+/// Builds the error "too few owners of `keys` responded, so `consequence`".
 pub fn unreachable(keys: &str, consequence: &str) -> Failure {
     Failure::new(
         Exit::Unavailable,
-        format!("no owner of {keys} responded, so {consequence}"),
+        format!("too few owners of {keys} responded, so {consequence}"),
         "`kvasir status` shows which nodes are down; try again when they are back",
     )
 }

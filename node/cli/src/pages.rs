@@ -70,11 +70,16 @@ impl Page {
         self.owners == Some(0)
     }
 
+    /// Whether fallback replicas were counted in place of owners, so that keys may be missing.
+    pub fn may_lack_keys(&self) -> bool {
+        self.fallbacks > 0 || self.lacks_owners()
+    }
+
     /// Warns, once per listing, that fallback replicas counted towards the consistency level.
     pub fn warn_of_fallbacks(&self, has_warned: &mut bool) {
         if self.fallbacks > 0 && !std::mem::replace(has_warned, true) {
             eprintln!(
-                "warning: fallback replicas responded for owners that are down, so keys may be missing or outdated; --sloppy false fails instead"
+                "warning: fallback replicas responded for owners that are down, so keys may be missing or outdated"
             );
         }
     }
@@ -158,22 +163,9 @@ pub fn invalid_response(reason: &str) -> Failure {
     )
 }
 
-/// Fetches up to `limit` keys, starting at `cursor`. Fails if no owner of some partition responded.
+/// Fetches up to `limit` keys, starting at `cursor`. Fails if too few owners of some partition
+/// responded, unless the query is sloppy: then see [`Page::may_lack_keys`].
 pub async fn page(
-    client: &Client,
-    list: &ListQuery,
-    cursor: Option<&str>,
-    limit: u64,
-) -> Result<Page, Failure> {
-    let page = partial_page(client, list, cursor, limit).await?;
-    match page.lacks_owners() {
-        true => Err(owners::unreachable("some partitions", "their keys cannot be listed")),
-        false => Ok(page),
-    }
-}
-
-/// Like [`page`], but leaves it to the caller to check [`Page::lacks_owners`].
-pub async fn partial_page(
     client: &Client,
     list: &ListQuery,
     cursor: Option<&str>,
@@ -211,15 +203,19 @@ pub async fn conditional_page(
     request.headers.extend(known_etag.map(|etag| ("if-none-match", etag.to_owned())));
     let reply = client.send(&request).await?;
     let etag = reply.header("etag").map(str::to_owned);
+    let incomplete = || owners::unreachable("some partitions", "their keys cannot be listed");
     match reply.status {
         304 => Ok(PageResponse { page: None, etag }),
         200 => {
-            let page = serde_json::from_slice(&reply.body);
-            Ok(PageResponse {
-                page: Some(page.map_err(|error| invalid_response(&error.to_string()))?),
-                etag,
-            })
+            let page: Page = serde_json::from_slice(&reply.body)
+                .map_err(|error| invalid_response(&error.to_string()))?;
+            // Nodes before 0.10 send such a page without being asked to.
+            if page.may_lack_keys() && list.sloppy != Some(true) {
+                return Err(incomplete());
+            }
+            Ok(PageResponse { page: Some(page), etag })
         }
+        503 if reply.lacks_owners() => Err(incomplete()),
         _ => Err(Failure::from(&reply)),
     }
 }

@@ -40,7 +40,7 @@ pub struct KeyArgs {
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = super::duration)]
     pub timeout: Duration,
     /// Use a sloppy quorum: count fallback replicas while owners are down [default: the bucket's
-    /// setting]
+    /// setting, but not to report a key as missing]
     #[arg(long, value_name = "true|false")]
     pub sloppy: Option<bool>,
 }
@@ -137,7 +137,7 @@ pub struct Put {
   kvasir get default cart/42 -r all -o json     includes the remaining TTL
   kvasir get default cart/42 --context-to context && kvasir put default cart/42 tea --context @context
 
-Exits with 3 if the key is not found, and with 4 if that is unknown because no owner responded.
+Exits with 3 if the key is not found, and with 4 if too few owners responded to know that.
 Exits with 5 if the key has siblings; they are listed, with the command that resolves them.")]
 pub struct Get {
     /// Bucket and key
@@ -201,10 +201,10 @@ pub async fn del(arguments: &Del) -> Result<Exit, Failure> {
         (query.target(&arguments.key), arguments.conditions.retry_policy(&Method::DELETE));
     let request = ApiRequest { method: Method::DELETE, target, headers, body: Bytes::new(), retry };
     let reply = client.send(&request).await?;
-    let no_owner = reply.header(ACKS_HEADER).is_some_and(|acks| acks.starts_with("owners=;"));
-    if no_owner && arguments.write.context.is_none() {
+    let has_fallbacks = reply.header(ACKS_HEADER).is_some_and(|acks| !acks.contains("standins=;"));
+    if has_fallbacks && arguments.write.context.is_none() {
         eprintln!(
-            "warning: no owner of the key responded, so the values that they hold may survive; delete it again when one is back"
+            "warning: too few owners of the key responded, so the values that the others hold may survive; delete it again when they are back"
         );
     }
     print_write_result(&arguments.key, reply)
@@ -343,16 +343,22 @@ fn save_context(path: &Path, token: &str) -> Result<(), Failure> {
 }
 
 impl KeyArgs {
-    /// Warns if only fallback replicas responded. If they found nothing, fails instead, because an
-    /// owner may still have the key.
+    /// Fails if the reply does not show whether the key exists. Warns if it is a value for which
+    /// fallback replicas were read.
     pub fn check_owners(&self, reply: &Reply) -> Result<(), Failure> {
-        if reply.lacks_owners() && reply.status == 404 {
+        if self.is_unknown(reply) {
             let key = format!("{}/{}", self.bucket, self.key);
             return Err(owners::unreachable(&key, "it is unknown whether the key exists"));
-        } else if reply.lacks_owners() {
+        } else if reply.lacks_owners() || reply.counted_fallbacks() {
             eprintln!("{}", owners::STALE_WARNING);
         }
         Ok(())
+    }
+
+    /// Whether a read found no value, but reached too few owners to call the key missing.
+    pub fn is_unknown(&self, reply: &Reply) -> bool {
+        (reply.status == 503 && reply.lacks_owners())
+            || reply.is_unconfirmed_absence(self.sloppy == Some(true))
     }
 
     /// Returns the query parameters common to all requests for a key.

@@ -26,7 +26,7 @@ Prints one line for the present state and one for each change, until it is inter
 reaches the newest state, but may skip states in between. Control characters are escaped, and
 binary values are summarized; `-o json` has the exact bytes. If a server fails, the next takes
 over; it gives up when none has answered for a wait plus --timeout. It waits for a restore to
-finish, and warns while no owner of the key responds.")]
+finish, and warns while too few owners of the key respond.")]
 pub struct Watch {
     /// Bucket and key
     #[command(flatten)]
@@ -57,8 +57,9 @@ pub async fn watch(arguments: &Watch) -> Result<Exit, Failure> {
         query.add("wait", wait.map(|wait| format!("{}ms", wait.as_millis())));
         query.target(key)
     };
-    let mut last = expect_key_state(initial_client.send(&ApiRequest::get(target(None))).await?)?;
-    key.check_owners(&last)?;
+    let first = initial_client.send(&ApiRequest::get(target(None))).await?;
+    key.check_owners(&first)?;
+    let mut last = expect_key_state(first)?;
     print(key, &last)?;
     let attempt = *wait + initial_client.server_timeout();
     let limits = RequestLimits { total: attempt + key.timeout, attempt, tries: 0 };
@@ -83,8 +84,7 @@ pub async fn watch(arguments: &Watch) -> Result<Exit, Failure> {
         if reply.lacks_owners() {
             client.prefer_next();
         }
-        let is_unknown = !has_context && reply.status == 404 && reply.lacks_owners();
-        if is_unknown || is_restoring(&reply) {
+        if key.is_unknown(&reply) || is_restoring(&reply) {
             tokio::time::sleep_until(started + UNREADABLE_PAUSE).await;
         } else if reply.status == 304 {
             tokio::time::sleep_until(started + PAUSE).await;
@@ -126,7 +126,7 @@ fn warning(reply: &Reply) -> Option<&'static str> {
             "the cluster is being formed or a backup is being restored; waiting until that has finished",
         )
     } else if reply.lacks_owners() {
-        Some("no owner of the key responds; changes may be missed until one is back")
+        Some("too few owners of the key respond; changes may be missed until they are back")
     } else {
         None
     }

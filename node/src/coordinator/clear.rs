@@ -136,16 +136,6 @@ async fn delete_page(
 ) -> Result<ClearProgress, RequestError> {
     let page =
         coordinator.list(ListRequest::keys(bucket.clone(), from, PAGE_KEYS, deadline)).await?;
-    if page.lacks_owners() {
-        // Fail, or partitions without a reachable owner would silently keep their keys.
-        return Err(RequestError::QuorumNotReached {
-            acks: 0,
-            required: 1,
-            shortages: Vec::new(),
-            unreachable: Vec::new(),
-            may_be_stored: false,
-        });
-    }
     let deleted = run_concurrently(page.keys, async |listed| {
         let deadline = Instant::now() + timeout;
         check_timely()?;
@@ -155,7 +145,8 @@ async fn delete_page(
             key: listed.key,
             token: None,
             w: None,
-            sloppy: None,
+            // A delete removes only what its read finds.
+            sloppy: Some(false),
             durability: None,
             deadline,
         };

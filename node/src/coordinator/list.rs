@@ -2,10 +2,10 @@
 //!
 //! A list walks the ring partition by partition. For each, it queries as many owners as the
 //! consistency level needs, and merges their chunks up to the position that all of them reached
-//! (`kvasir_core::list`). A failed owner is replaced by another, or in a sloppy request by a
-//! fallback node. After half a second without a response, all other owners are queried. Owners of
-//! neighbouring partitions are chosen in the same order, so that few nodes are queried. Each
-//! *round* scans one partition, or several if they are sparse.
+//! (`kvasir_core::list`). A failed owner is replaced by another, or by a fallback node, which fails
+//! the partition unless the request itself is sloppy. After half a second without a response, all
+//! other owners are queried. Owners of neighbouring partitions are chosen in the same order, so
+//! that few nodes are queried. Each *round* scans one partition, or several if they are sparse.
 //!
 //! If values are requested, one owner sends full records and the others send *shapes* (records
 //! without values). A key whose full record is stale gets an ordinary read. So does a large
@@ -186,9 +186,11 @@ impl<'a> PageBuilder<'a> {
             if self.position.as_ref() != Some(&from) {
                 break;
             }
+            found.responders.confirm_absence(self.request.sloppy, plan.replicas())?;
             sparse &= found.next.is_none() && found.keys.len() * 4 <= rows;
-            let unfinished = found.next.is_some();
-            self.add_chunk(&plan, found).await?;
+            let (unfinished, listed) = (found.next.is_some(), self.keys.len());
+            // After an error, the next page begins with this chunk.
+            self.add_chunk(&plan, found).await.inspect_err(|_| self.keys.truncate(listed))?;
             if unfinished || self.is_full() {
                 break;
             }

@@ -69,7 +69,12 @@ pub use crate::peer::ScriptRequest;
 impl Coordinator for Worker {
     fn get(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>> {
         self.sampler.count(&request.bucket, &request.key, 1);
-        Box::pin(route::get(self, request))
+        Box::pin(async move {
+            let sloppy = request.sloppy;
+            let outcome = route::get(self, request).await?;
+            outcome.confirm_if_absent(sloppy)?;
+            Ok(outcome)
+        })
     }
 
     fn watch(

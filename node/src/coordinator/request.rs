@@ -26,6 +26,7 @@ use kvasir_core::version::{Shape, SiblingSet, Ttl, View, shape};
 use tokio::time::Instant;
 
 use crate::peer::ScriptRequest;
+use crate::planted::{Bug, is_planted};
 use crate::time_slice;
 use conditions::{Conditions, EntityTags};
 use error::RequestError;
@@ -41,7 +42,8 @@ pub struct GetRequest {
     pub key: Bytes,
     /// The read consistency level. Defaults to the bucket's setting.
     pub r: Option<ConsistencyLevel>,
-    /// Whether fallback replicas count. Defaults to the bucket's setting.
+    /// Whether fallback replicas count. Defaults to the bucket's setting, but only for a value that
+    /// is found: see [`Responders::confirm_absence`].
     pub sloppy: Option<bool>,
     pub deadline: Instant,
 }
@@ -156,6 +158,16 @@ impl Responders {
         let (owners, fallbacks) = (tally.owner_acks().count(), tally.fallback_acks().count());
         Self { owners: owners as u32, fallbacks: fallbacks as u32 }
     }
+
+    /// Fails unless what these replicas lack may be reported as missing. A fallback replica holds
+    /// only the writes of an outage, so owners alone must have reached the level. Only the
+    /// request's own `sloppy` waives that, because the bucket's is true by default.
+    pub fn confirm_absence(self, sloppy: Option<bool>, replicas: u32) -> Result<(), RequestError> {
+        match self.fallbacks == 0 || sloppy == Some(true) || is_planted(Bug::TrustFallbacks) {
+            true => Ok(()),
+            false => Err(RequestError::OwnersUnreachable { owners: self.owners, replicas }),
+        }
+    }
 }
 
 /// Beyond either limit, a sibling set takes long enough to process that it delays other clients.
@@ -186,6 +198,12 @@ impl GetOutcome {
             ConflictMode::Siblings => self.set.view(self.now_ms),
             ConflictMode::LastWriteWins => self.set.latest_view(self.now_ms),
         }
+    }
+
+    /// Applies [`Responders::confirm_absence`] if the read found no value.
+    pub(super) fn confirm_if_absent(&self, sloppy: Option<bool>) -> Result<(), RequestError> {
+        let confirmed = self.responders.confirm_absence(sloppy, self.replicas);
+        confirmed.or_else(|error| if self.view().groups.is_empty() { Err(error) } else { Ok(()) })
     }
 
     /// Runs work whose cost grows with the sibling set, time-sliced with other clients if it is
@@ -339,7 +357,7 @@ pub struct ListRequest {
     pub values: bool,
     /// The consistency level in each partition. Defaults to the bucket's setting.
     pub r: Option<ConsistencyLevel>,
-    /// Whether fallback replicas count. Defaults to the bucket's setting.
+    /// Fallback replicas count only if this is true: see [`Responders::confirm_absence`].
     pub sloppy: Option<bool>,
     /// Ends the page after this long, if it has advanced and the deadline does not end it sooner.
     pub page_time: Option<Duration>,
@@ -460,6 +478,7 @@ pub trait Interpreter {
 /// request's deadline. Dropping one (the client disconnected) leaves a write's outcome unknown, but
 /// never half merged.
 pub trait Coordinator {
+    /// Reads one key. An outcome without a value has passed [`Responders::confirm_absence`].
     fn get(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>>;
     /// Reads one key as soon as it has a new version, or when the wait ends.
     fn watch(

@@ -37,14 +37,32 @@ async fn plan_get(worker: &Worker, get: &GetRequest) -> Result<GetOutcome, Reque
     let plan = Rc::new(worker.plan(&get.bucket, &get.key)?);
     match coordinate_get(worker, &plan, get).await {
         // This node has left the cluster, or the bucket was cleared.
-        Err(RequestError::Moved { .. }) => {
-            match Box::pin(request(worker, &KeyRequest::Get(get.clone()))).await? {
-                KeyOutcome::Get(outcome) => Ok(outcome),
-                _ => Err(RequestError::unexpected_reply(false)),
-            }
-        }
+        Err(RequestError::Moved { .. }) => Box::pin(reroute_get(worker, get)).await,
         done => done,
     }
+}
+
+/// Reads through another node if necessary. Its response does not say whether fallback replicas
+/// were counted, so a read that finds no value is repeated among the owners.
+async fn reroute_get(worker: &Worker, get: &GetRequest) -> Result<GetOutcome, RequestError> {
+    let read_with = async |sloppy| match request(
+        worker,
+        &KeyRequest::Get(GetRequest { sloppy, ..get.clone() }),
+    )
+    .await?
+    {
+        KeyOutcome::Get(outcome) => Ok(outcome),
+        _ => Err(RequestError::unexpected_reply(false)),
+    };
+    let mut outcome = read_with(get.sloppy).await?;
+    if get.sloppy.is_none() && outcome.view().groups.is_empty() {
+        outcome = read_with(Some(false)).await?;
+    } else if get.sloppy != Some(false) {
+        return Ok(outcome);
+    }
+    // In a strict read, every replica that agreed is an owner.
+    outcome.responders.owners = outcome.responders.owners.max(outcome.agreed);
+    Ok(outcome)
 }
 
 async fn coordinate_get(

@@ -1,14 +1,16 @@
 //! Requests that go to all members at once: usage counts, the checks of a clear, and scripts.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::Mode;
+use kvasir_core::quorum::QuorumProgress;
 use kvasir_core::ring::document::check::MAX_BUCKETS;
+use kvasir_core::ring::{Mode, Partition};
 use kvasir_core::usage::{ClusterUsage, UsageQuery, UsageReport, combine};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -100,7 +102,41 @@ pub(super) async fn usage(
     let minority = *document.replica_range().start() as usize / 2;
     let others = survey((&worker.peers, &view), selection.clone(), minority, deadline).await;
     let own = worker.replica.usage_report(&worker.views.load(), &worker.hint_store, &selection);
-    Ok(combine(document.partition_bits, others.values().chain([&own])))
+    let reports = || others.iter().chain([(&view.me, &own)]);
+    let mut usage = combine(document.partition_bits, reports().map(|(_, report)| report));
+    let bucket: &[u8] = match &selection {
+        UsageQuery::Buckets(names) if names.len() == 1 => names[0].as_bytes(),
+        _ => b"",
+    };
+    usage.complete = usage.complete && has_read_quorums(worker, &view, bucket, reports());
+    Ok(usage)
+}
+
+/// Whether a majority of the owners has counted each partition, or as many as a read of `bucket`
+/// needs. Fewer may all have missed a write.
+fn has_read_quorums<'a>(
+    worker: &Worker,
+    view: &Arc<ClusterView>,
+    bucket: &[u8],
+    reports: impl Iterator<Item = (&'a NodeId, &'a UsageReport)>,
+) -> bool {
+    let Some(formed) = &view.formed else { return false };
+    let mut reporters = BTreeMap::<Partition, Vec<NodeId>>::new();
+    for (node, report) in reports {
+        for (partition, _) in &report.partitions {
+            reporters.entry(*partition).or_default().push(*node);
+        }
+    }
+    let reaches_level = |partition, nodes: &[NodeId]| {
+        let plan = worker.plan_partition(view.clone(), bucket, partition).ok()?;
+        let mut tally = plan.read_tally(plan.settings.r).ok()?;
+        Some(nodes.iter().any(|node| tally.ack(*node) == Ok(QuorumProgress::Done)))
+    };
+    Partition::all(formed.ring.document().partition_bits).all(|partition| {
+        let nodes = reporters.remove(&partition).unwrap_or_default();
+        2 * nodes.len() > formed.ring.slots(partition).len()
+            || reaches_level(partition, &nodes) == Some(true)
+    })
 }
 
 /// See [`Coordinator::fence`](super::request::Coordinator::fence).

@@ -77,6 +77,10 @@ pub(super) async fn watch(
                     }
                 };
             let GetOutcome { responders, replicas, .. } = outcome;
+            // A client that has seen nothing takes "unchanged" to mean that the key is missing.
+            if has_changed || (is_last && request.token.is_none() && request.etags.is_none()) {
+                outcome.confirm_if_absent(request.get.sloppy)?;
+            }
             if has_changed {
                 return Ok(WatchOutcome::Changed(outcome));
             } else if is_last {

@@ -19,12 +19,15 @@ seq 60 | sed 's/.*/k&\tv/' >keys.tsv
 kvasir import keys.tsv --bucket b
 "#;
 
+const THIRD_NODE: &str = "node 2; kvasir init --nodes 3 --replicas 2";
+
 #[test]
 fn commands_fail_or_warn_when_no_owner_responds() {
     run(&format!(
         r#"{TWO_NODES}
         kill -9 $second; wait $second || true
-        exits 4 kvasir ls b -o json; grep 'listing is incomplete' said
+        exits 4 kvasir ls b; grep 'keys cannot be listed' said
+        exits 4 kvasir ls b --sloppy true -o json; grep 'listing is incomplete' said
         lost=$(cut -f1 keys.tsv | grep -vxFf <(cut -d'"' -f4 out) | sed -n 1p)
         exits 4 kvasir get b $lost; grep 'unknown whether the key exists' said
         exits 4 kvasir watch b $lost
@@ -42,6 +45,27 @@ fn commands_fail_or_warn_when_no_owner_responds() {
     ));
 }
 
+/// With two replicas on three nodes, one owner of some keys is left, and a fallback node.
+#[test]
+fn commands_take_no_absence_from_a_minority_of_owners() {
+    let three_nodes = TWO_NODES.replace("kvasir init --nodes 2 --replicas 1", THIRD_NODE);
+    run(&format!(
+        r#"{three_nodes}
+        kill -9 $second; wait $second || true
+        for key in $(seq 60); do kvasir get b none$key || [ $? = 3 ] || break; done
+        exits 4 kvasir get b none$key; grep 'unknown whether the key exists' said
+        exits 4 kvasir watch b none$key
+        exits 4 kvasir where b none$key
+        exits 3 kvasir get b none$key --sloppy true
+        exits 3 kvasir get b none$key -r one
+        exits 4 kvasir ls b
+        exits 0 kvasir ls b -r one
+        exits 0 kvasir bucket list; grep 'counts are incomplete' said
+        timing_out exits 4 kvasir export b --out all -o json; grep '"complete": false' out
+        exits 0 kvasir export b --sloppy true --out some -o json; grep '"complete": false' out"#
+    ));
+}
+
 #[test]
 fn watch_warns_while_no_owner_responds_and_prints_no_delete() {
     run(&format!(
@@ -52,7 +76,7 @@ fn watch_warns_while_no_owner_responds_and_prints_no_delete() {
         kvasir watch b $key --wait 500ms --count 2 >states 2>warnings & watch=$!
         soon grep v states
         kill -9 $second
-        soon grep 'no owner' warnings
+        soon grep 'too few owners' warnings
         node 1; soon kvasir get b $key --context-to context
         kvasir put b $key w --context @context
         wait $watch; [ "$(echo $(cat states))" = 'v w' ]"#

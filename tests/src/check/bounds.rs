@@ -86,6 +86,7 @@ mod tests {
             values: (0..values).collect(),
             foreign: vec![],
             acks: vec![],
+            by_owners: false,
             consistency: "quorum".into(),
             server: "n".into(),
             start_ms: 0,

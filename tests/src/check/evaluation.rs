@@ -5,7 +5,7 @@ use super::bounds::{self, ResourceSample};
 use super::history::History;
 use super::replicas::{self, KeyRecord};
 use super::rules::{MinimumActivity, Report, Violation, check};
-use super::{availability, last_write, regular, superseded};
+use super::{absence, availability, last_write, regular, superseded};
 
 /// The number of operations on one key that a report lists, besides those that the violation names.
 const MAX_TRAIL_OPERATIONS: usize = 30;
@@ -74,6 +74,9 @@ pub fn evaluate(evidence: &Evidence<'_>) -> Report {
             found.extend(last_write::vanished(history).into_iter().filter(|_| !strict));
         }
     }
+    if !evidence.strict {
+        found.extend(absence::violations(history, evidence.last_write_wins));
+    }
     if evidence.min_acks > 0 {
         found.extend(replicas::insufficient_acks(history, evidence.min_acks));
     }
@@ -128,6 +131,7 @@ mod tests {
             values: vec![],
             foreign: vec![],
             acks: vec![],
+            by_owners: false,
             consistency: "quorum".into(),
             server: "n".into(),
             start_ms: 10 * id,

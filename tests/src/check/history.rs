@@ -54,6 +54,9 @@ pub struct Operation {
     /// IDs of the nodes that acknowledged a write, both owners and fallback replicas.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub acks: Vec<String>,
+    /// Whether the response shows that only owners acknowledged the write.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub by_owners: bool,
     /// The requested consistency level, such as `quorum`.
     pub consistency: String,
     /// The node that received the request.
@@ -187,6 +190,7 @@ mod tests {
             values: vec![3],
             foreign: vec![],
             acks: vec![],
+            by_owners: false,
             consistency: "quorum".into(),
             server: "n0".into(),
             start_ms: 4,

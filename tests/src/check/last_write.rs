@@ -181,6 +181,7 @@ mod tests {
             values: step.1.to_vec(),
             foreign: vec![],
             acks: vec![],
+            by_owners: false,
             consistency: "quorum".into(),
             server: "n".into(),
             start_ms: step.3,

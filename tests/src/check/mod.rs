@@ -9,6 +9,8 @@
 //! - [`rules`], at any consistency level: no acknowledged write is lost, no read returns a value
 //!   that was never written or a false conflict, and the test did enough to prove something.
 //! - [`superseded`], at any consistency level: no superseded value is visible in the end.
+//! - [`absence`], with sloppy quorums too: no key is reported as missing after its owners have
+//!   acknowledged a write.
 //! - [`regular`], with strict quorums: a read reflects earlier acknowledged writes and earlier
 //!   reads. [`last_write`] is the equivalent for last-write-wins.
 //! - [`availability`]: no operation fails without a fault.
@@ -19,6 +21,7 @@
 //! In addition, [`node_kill`] limits the effects of killing one node, and [`work`] checks that the
 //! nodes exercised the mechanisms under test.
 
+pub mod absence;
 pub mod availability;
 pub mod bounds;
 pub mod causality;

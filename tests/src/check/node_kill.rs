@@ -143,6 +143,7 @@ mod tests {
             values: vec![],
             foreign: vec![],
             acks: vec![],
+            by_owners: false,
             consistency: "quorum".into(),
             server: row.2.into(),
             start_ms: row.3,

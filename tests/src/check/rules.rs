@@ -397,6 +397,7 @@ mod tests {
                 values: vec![],
                 foreign: vec![],
                 acks: vec![],
+                by_owners: false,
                 consistency: "quorum".into(),
                 server: "n".into(),
                 start_ms: id * 10,

@@ -66,6 +66,7 @@ mod tests {
                 values: step.3.to_vec(),
                 foreign: vec![],
                 acks: vec![],
+                by_owners: false,
                 consistency: "quorum".into(),
                 server: "n".into(),
                 start_ms: id * 10,

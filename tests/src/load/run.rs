@@ -143,6 +143,7 @@ impl StepContext<'_> {
             values: Vec::new(),
             foreign: Vec::new(),
             acks: Vec::new(),
+            by_owners: false,
             consistency: self.target.level.clone(),
             server: self.server.to_string(),
             start_ms,
@@ -418,6 +419,8 @@ fn build_request(step: &Step, id: u64, target: &LoadTarget, padding: usize) -> H
 fn parse_response(operation: &mut Operation, response: &HttpResponse) {
     operation.token_returned = response.header("x-kvasir-context").map(str::to_string);
     operation.acks = response.header("x-kvasir-acks").map(parse_acks).unwrap_or_default();
+    operation.by_owners =
+        response.header("x-kvasir-acks").is_some_and(|acks| acks.contains("standins=;"));
     operation.problem = problem(response);
     operation.outcome = match (operation.op, response.status) {
         (OpKind::Get, 200 | 300 | 404) | (OpKind::Put | OpKind::Delete, 204) => Outcome::Ok,

@@ -200,14 +200,17 @@ fn flush_waits_for_the_pops_of_a_slow_node() {
 
 #[test]
 fn flush_outlasts_a_stuck_pop_or_fails() {
-    // With two members down, the cluster document cannot take the clear over.
-    for down in [0, 2] {
+    // If the members that are down could acknowledge a write, the cluster document cannot take the
+    // clear over.
+    for (down, w) in [(0, "quorum"), (1, "one")] {
         run(async move {
             let mut failures = 0;
             for moment in moments().take(6) {
                 let mut db = cluster(7, &[]).await;
                 let (owners, others) = owners_and_others(&db, "redis-0").await;
                 let (host, flusher) = (others[0], others[1]);
+                let settings = format!(r#"{{"mode": "redis", "w": "{w}"}}"#);
+                db.json(flusher, Method::PUT, "/v1/buckets/redis-0", &settings).await;
                 for other in &others[2..2 + down] {
                     db.crash(*other, Crash::Process).await;
                 }

@@ -127,17 +127,20 @@ fn clear_keeps_later_sloppy_writes_of_minority() {
             let db = filled_cluster(5, &[], planted).await;
             db.split(&[3, 4]);
             sleep_secs(20).await;
-            let mut step = db.json(0, Method::POST, CLEAR, "").await;
-            while let Some(next) = step["next"].as_str() {
-                step = db.json(1, Method::POST, &format!("{CLEAR}?cursor={next}"), "").await;
+            // Deleting key by key stops at a partition whose majority is on the other side.
+            let mut step = db.http(0, Method::POST, CLEAR, "").await;
+            let body = |text: String| serde_json::from_str::<serde_json::Value>(&text).unwrap();
+            while let Some(next) = body(step.text())["next"].as_str() {
+                step = db.http(1, Method::POST, &format!("{CLEAR}?cursor={next}"), "").await;
             }
             assert_eq!(db.command(3, "SET later v").await, "OK");
             db.split(&[]);
             sleep_secs(60).await;
-            db.command(0, "KEYS *").await
+            (step.status, db.command(0, "KEYS later").await)
         })
     };
-    assert_eq!([Planted::default(), Planted::bug(Bug::ClearUnconfirmed)].map(kept), ["later", ""]);
+    assert_eq!(kept(Planted::default()), (503, "later".to_owned()));
+    assert_eq!(kept(Planted::bug(Bug::ClearUnconfirmed)), (200, String::new()));
 }
 
 /// Starts a clear, and isolates its proposer `after_ms` after the cluster document announces it,

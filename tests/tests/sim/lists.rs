@@ -335,7 +335,8 @@ fn listing_reports_fallbacks_and_fails_without_quorum() {
         for key in 40..60 {
             put(&http, &servers[..1], &format!("/v1/kv/b/{key}?w=quorum"), "v").await;
         }
-        let sloppy = list(&http, &servers[..1], "limit=9&timeout=20s", Duration::ZERO).await;
+        let query = "limit=9&timeout=20s&sloppy=true";
+        let sloppy = list(&http, &servers[..1], query, Duration::ZERO).await;
         let keys: BTreeSet<&String> = sloppy.keys.iter().map(|(key, _)| key).collect();
         assert_eq!(
             (keys.len(), sloppy.keys.len()),

@@ -1,4 +1,4 @@
-//! A read that reaches only fallback replicas succeeds, but is no proof that a key does not exist.
+//! Fallback replicas can serve a value, but are no proof that a key does not exist.
 
 use std::time::Duration;
 
@@ -81,6 +81,133 @@ fn split(sim: &Sim, one: &[usize], other: &[usize]) {
     sim.cut_only(links.collect());
 }
 
+/// Like [`five_nodes`], but the first owner has missed a write of [`KEY`]. It is on one side of a
+/// partition with the two other hosts. Returns the first of those and a read of the write.
+async fn stale_owner_in_a_minority(seed: u64) -> (Sim, usize, HttpResponse) {
+    let (mut sim, owners, others) = five_nodes(seed).await;
+    sim.crash(owners[0], Crash::KeepAll).await;
+    write(&sim, owners[1], build_request(Method::PUT, KEY, "on"), None).await;
+    let seen = get(&sim, owners[1], KEY).await;
+    split(&sim, &owners[1..], &[owners[0], others[0], others[1]]);
+    sim.start(owners[0]);
+    sleep(30 * SECOND).await;
+    (sim, others[0], seen)
+}
+
+#[track_caller]
+fn assert_refused(response: &HttpResponse, owners: &str) {
+    assert_eq!((response.status, response.header(OWNERS)), (503, Some(owners)), "{response:?}");
+    assert_eq!(json_body(response)["code"], "owners_unreachable");
+}
+
+fn with_header(mut request: HttpRequest, name: &'static str, value: &str) -> HttpRequest {
+    request.headers.push((name, value.to_owned()));
+    request
+}
+
+#[test]
+fn one_stale_owner_proves_no_absence() {
+    run(async {
+        let (sim, host, _) = stale_owner_in_a_minority(7).await;
+        for path in [KEY, "/v1/kv/b/k?wait=1s"] {
+            assert_refused(&get(&sim, host, path).await, "1/3");
+        }
+        let conditional = with_header(HttpRequest::new(Method::GET, KEY), "if-match", "*");
+        assert_refused(&send(&sim, host, conditional).await, "1/3");
+        assert_eq!(send(&sim, host, HttpRequest::new(Method::HEAD, KEY)).await.status, 503);
+        let items = r#"[{"op":"get","bucket":"b","key":"k"}]"#;
+        let results = send(&sim, host, build_request(Method::POST, "/v1/batch", items)).await;
+        let item = &json_body(&results)[0];
+        assert_eq!((&item["code"], &item["owners"]), (&json!("owners_unreachable"), &json!("1/3")));
+
+        // The first page may end before the first partition that lacks owners.
+        let mut page = get(&sim, host, "/v1/kv/b").await;
+        if page.status == 200 {
+            let next = json_body(&page)["next"].as_str().expect("no end").to_owned();
+            page = get(&sim, host, &format!("/v1/kv/b?cursor={next}")).await;
+        }
+        assert_refused(&page, "1/3");
+        let stream = HttpRequest::new(Method::GET, "/v1/kv/b");
+        let stream = send(&sim, host, with_header(stream, "accept", "application/x-ndjson")).await;
+        assert!(stream.text().lines().last().expect("a line").contains("owners_unreachable"));
+        assert_eq!(json_body(&get(&sim, host, "/v1/usage").await)["complete"], false);
+        let clear = HttpRequest::new(Method::POST, "/v1/buckets/b/clear");
+        let mut clear = send(&sim, host, clear).await;
+        if let Some(next) = json_body(&clear)["next"].as_str() {
+            let rest = HttpRequest::new(Method::POST, format!("/v1/buckets/b/clear?cursor={next}"));
+            clear = send(&sim, host, rest).await;
+        }
+        assert_refused(&clear, "1/3");
+    });
+}
+
+#[test]
+fn minority_gives_weaker_answers_on_request_and_accepts_writes() {
+    run(async {
+        let (sim, host, seen) = stale_owner_in_a_minority(8).await;
+        for query in ["sloppy=true", "r=one"] {
+            let absent = get(&sim, host, &format!("{KEY}?{query}")).await;
+            assert_eq!((absent.status, absent.header(OWNERS)), (404, Some("1/3")), "{query}");
+            let page = json_body(&get(&sim, host, &format!("/v1/kv/b?{query}")).await);
+            assert_eq!((&page["keys"], &page["next"]), (&json!([]), &Value::Null), "{page}");
+        }
+        write(&sim, host, build_request(Method::PUT, KEY, "off"), None).await;
+        let found = get(&sim, host, KEY).await;
+        assert_eq!((found.text().as_str(), found.header(OWNERS)), ("off", Some("1/3")));
+        // The other owners still hold the first value as a sibling.
+        assert_refused(&get(&sim, host, "/v1/kv/b/k?vtag=0123456789abcdef").await, "1/3");
+        write(&sim, host, HttpRequest::new(Method::DELETE, KEY), Some(&found)).await;
+        assert_refused(&watch(&sim, host, KEY, &found, CONTEXT_AND_ETAG).await.unwrap(), "1/3");
+        sim.heal();
+        sleep(30 * SECOND).await;
+        assert_eq!(get(&sim, host, KEY).await.body, seen.body);
+    });
+}
+
+#[test]
+fn bucket_that_reads_one_replica_accepts_the_word_of_one_owner() {
+    run(async {
+        let (sim, owners, others) = five_nodes(9).await;
+        let settings = r#"{"r": "one", "mode": "lastWriteWins", "atomic": "all"}"#;
+        send(&sim, 0, build_request(Method::PUT, "/v1/buckets/b", settings)).await;
+        sleep(5 * SECOND).await;
+        split(&sim, &owners[1..], &[owners[0], others[0], others[1]]);
+        sleep(20 * SECOND).await;
+        let settings = |response: &HttpResponse| {
+            ["x-kvasir-mode", "x-kvasir-atomic"].map(|name| response.headers[name].clone())
+        };
+        let absent = get(&sim, others[0], KEY).await;
+        assert_eq!((absent.status, absent.header(OWNERS)), (404, Some("1/3")));
+        assert_eq!(settings(&absent), ["lastWriteWins", "all"]);
+        let undeclared = get(&sim, others[0], "/v1/kv/other/k?r=one").await;
+        assert_eq!(settings(&undeclared), ["siblings", "conditional"]);
+    });
+}
+
+/// Such a node forwards its reads, and the response does not say who took part.
+#[test]
+fn node_that_has_left_reports_only_confirmed_absence() {
+    run(async {
+        let mut sim = Sim::formed_with_spares(10, (5, 5), None, &[]).await;
+        let node = sim.node_id(4).await;
+        sim.run_operation(0, json!({"id": "l", "kind": "leave", "node": node})).await;
+        sleep(5 * SECOND).await;
+        let absent = get(&sim, 4, KEY).await;
+        assert_eq!((absent.status, absent.header(OWNERS)), (404, Some("2/3")));
+        let mut owners = Vec::new();
+        for host in 0..4 {
+            let is_owner = sim.replica(host, "b", "k").await.expect("it serves").owner;
+            owners.extend(is_owner.then_some(host));
+        }
+        for owner in &owners[1..] {
+            sim.crash(*owner, Crash::KeepAll).await;
+        }
+        sleep(20 * SECOND).await;
+        assert_eq!(get(&sim, 4, KEY).await.status, 503);
+        assert_eq!(get(&sim, 4, "/v1/kv/b/k?sloppy=true").await.status, 404);
+    });
+}
+
 #[test]
 fn read_responses_count_participating_owners() {
     run(async {
@@ -112,14 +239,16 @@ fn read_responses_count_participating_owners() {
         sleep(20 * SECOND).await;
         for method in [Method::GET, Method::HEAD] {
             let headers = vec![("if-match", "*".to_owned()); usize::from(method == Method::HEAD)];
-            let absent =
-                send(&sim, host, HttpRequest { headers, ..HttpRequest::new(method, KEY) }).await;
+            let request = HttpRequest::new(method, "/v1/kv/b/k?sloppy=true");
+            let absent = send(&sim, host, HttpRequest { headers, ..request }).await;
             assert_eq!((absent.status, absent.header(OWNERS)), (404, Some("0/3")));
         }
-        let item = &json_body(&send(&sim, host, batch()).await)[0];
+        assert_refused(&get(&sim, host, "/v1/kv/b/k?r=one").await, "0/3");
+        let sloppy_batch = HttpRequest { path: "/v1/batch?sloppy=true".to_owned(), ..batch() };
+        let item = &json_body(&send(&sim, host, sloppy_batch).await)[0];
         assert_eq!((&item["status"], &item["owners"]), (&json!(404), &json!("0/3")));
-        assert!(item["detail"].as_str().expect("text").contains("no owner"), "{item}");
-        let page = get(&sim, host, "/v1/kv/b").await;
+        assert!(item["detail"].as_str().expect("text").contains("may exist"), "{item}");
+        let page = get(&sim, host, "/v1/kv/b?sloppy=true").await;
         assert_eq!((page.header(OWNERS), &json_body(&page)["owners"]), (Some("0/3"), &json!(0)));
         write(&sim, host, build_request(Method::PUT, KEY, "minority"), None).await;
         let stale = get(&sim, host, KEY).await;
@@ -144,12 +273,20 @@ fn clear_and_conditional_write_fail_without_owners() {
         sleep(5 * SECOND).await;
         split(&sim, &owners, &others);
         sleep(20 * SECOND).await;
-        let mut delete = HttpRequest::new(Method::DELETE, KEY);
-        delete.headers.push(("if-match", "*".to_owned()));
-        for request in [delete, HttpRequest::new(Method::POST, "/v1/buckets/b/clear")] {
+        let delete = with_header(HttpRequest::new(Method::DELETE, KEY), "if-match", "*");
+        let create = with_header(build_request(Method::PUT, KEY, "off"), "if-none-match", "*");
+        for request in [delete, create] {
             let refused = send(&sim, others[0], request).await;
-            assert_eq!(json_body(&refused)["code"], "quorum_not_reached", "{refused:?}");
+            assert_refused(&refused, "0/3");
+            assert_eq!(json_body(&refused)["may_be_stored"], false);
         }
+        let mut path = "/v1/buckets/b/clear".to_owned();
+        let mut clear = send(&sim, others[0], HttpRequest::new(Method::POST, &path)).await;
+        if let Some(next) = json_body(&clear)["next"].as_str() {
+            path += &format!("?cursor={next}");
+            clear = send(&sim, others[0], HttpRequest::new(Method::POST, path)).await;
+        }
+        assert_eq!(json_body(&clear)["code"], "owners_unreachable", "{clear:?}");
     });
 }
 
@@ -188,17 +325,10 @@ fn watch_ignores_absence_on_fallback_replicas() {
 #[test]
 fn watch_reports_no_delete_from_stale_owner() {
     run(async {
-        let (mut sim, owners, others) = five_nodes(4).await;
-        sim.crash(owners[0], Crash::KeepAll).await;
-        write(&sim, owners[1], build_request(Method::PUT, KEY, "on"), None).await;
-        let seen = get(&sim, owners[1], KEY).await;
-        split(&sim, &owners[1..], &[owners[0], others[0], others[1]]);
-        sim.start(owners[0]);
-        sleep(30 * SECOND).await;
-        let behind = get(&sim, others[0], KEY).await;
-        assert_eq!((behind.status, behind.header(OWNERS)), (404, Some("1/3")), "{behind:?}");
+        let (sim, host, seen) = stale_owner_in_a_minority(4).await;
+        assert_refused(&get(&sim, host, KEY).await, "1/3");
         for watching in
-            HEADER_COMBINATIONS.map(|header_names| watch(&sim, others[0], KEY, &seen, header_names))
+            HEADER_COMBINATIONS.map(|header_names| watch(&sim, host, KEY, &seen, header_names))
         {
             assert_eq!(watching.await.unwrap().status, 304);
         }

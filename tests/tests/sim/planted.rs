@@ -156,6 +156,14 @@ fn checker_detects_fallback_replica_dropped_at_cap() {
     });
 }
 
+#[test]
+fn checker_detects_not_found_from_fallback_replicas() {
+    assert_detected("not found on the word of fallback replicas", &["stale"], |seed| Scenario {
+        planted: Planted::bug(Bug::TrustFallbacks),
+        ..Scenario::minority_partition(seed)
+    });
+}
+
 /// Adds unrelated faults to a failing script. Shrinking must remove them, and the printed command
 /// line must replay the identical run.
 #[test]

@@ -66,7 +66,10 @@ fn listing_in_a_minority_fails_instead_of_leaving_keys_out() {
         sleep_secs(20).await;
         for command in ["KEYS *", "SCAN 0 COUNT 1000", "DBSIZE"] {
             let reply = database.command(side[0], command).await;
-            assert!(reply.starts_with("-TRYAGAIN no owner"), "{command}: {reply:.80}");
+            assert!(
+                reply.starts_with("-TRYAGAIN") && reply.contains("too few"),
+                "{command}: {reply:.80}"
+            );
         }
         assert!(database.command(side[0], "FLUSHDB").await.starts_with("-UNKNOWN"));
         assert_eq!(database.command(side[0], "SET key0 2").await, "OK");

@@ -225,6 +225,14 @@ pub async fn locate(arguments: &WhereArguments) -> Result<Exit, Failure> {
             }).collect::<Vec<_>>(),
         }))?,
     }
+    let read = owners.iter().filter(|owner| results.get(*owner).is_some_and(Result::is_ok));
+    if not_found && 2 * read.count() <= owners.len() {
+        return Err(Failure::new(
+            Exit::Unavailable,
+            "too few owners could be read, so it is unknown whether the key exists",
+            "`kvasir status` shows which nodes are down; try again when they are back",
+        ));
+    }
     Ok(if not_found { Exit::NotFound } else { Exit::Ok })
 }
 

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::client::Client;
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
-use super::pages::{ListQuery, Page, partial_page};
+use super::pages::{ListQuery, Page, page};
 use super::progress::Progress;
 use super::state_file::PRIVATE_MODE;
 use super::{Target, duration, owners};
@@ -45,7 +45,8 @@ An export is not a snapshot. A key that exists throughout appears once; a key up
 export has its old or new value. An interrupted export with --out resumes when run again.
 Progress is saved in FILE.kvasir-export, which is removed on completion.
 
-If no owner of some partition responds within --timeout, the export stops there and exits with 4.")]
+If too few owners of some partition respond within --timeout, the export stops there and exits
+with 4.")]
 pub struct Export {
     /// Name of the bucket, 1 to 255 bytes
     pub bucket: String,
@@ -58,8 +59,7 @@ pub struct Export {
     /// Read consistency level: one, quorum, all, local_one, local_quorum, each_quorum or a number
     #[arg(short, value_name = "LEVEL")]
     pub r: Option<String>,
-    /// Use a sloppy quorum: count fallback replicas while owners are down [default: the bucket's
-    /// setting]
+    /// Count fallback replicas while owners are down, although keys may then be missing
     #[arg(long, value_name = "true|false")]
     pub sloppy: Option<bool>,
     /// Maximum keys per request; a page is also limited to 4 MiB of values
@@ -71,7 +71,7 @@ pub struct Export {
     /// Start over and overwrite the output file
     #[arg(long)]
     pub restart: bool,
-    /// Skip partitions of which no owner responds, with a warning, instead of failing
+    /// Where too few owners respond, export what can be found, with a warning, instead of failing
     #[arg(long)]
     pub partial: bool,
     /// How long to retry each request
@@ -100,7 +100,7 @@ pub async fn export(arguments: &Export) -> Result<Exit, Failure> {
     let outcome = outcome.and_then(|()| out.finish());
     report.complete = outcome.is_ok() && !report.skipped_partitions;
     if report.skipped_partitions {
-        eprintln!("warning: the export is incomplete: no owner of some partitions responded");
+        eprintln!("warning: the export is incomplete: too few owners of some partitions responded");
     }
     let report = report.with_elapsed(started.elapsed());
     match (arguments.target.output, &arguments.out) {
@@ -124,13 +124,13 @@ async fn run(
         part: None,
         prefix: arguments.prefix.clone(),
         r: arguments.r.clone(),
-        sloppy: arguments.sloppy,
+        sloppy: arguments.sloppy.or(arguments.partial.then_some(true)),
         values: true,
     };
     let (mut progress, mut has_warned) = (Progress::new(), false);
     let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
-        let fetch = partial_page(client, &query, state.cursor.as_deref(), arguments.page);
+        let fetch = page(client, &query, state.cursor.as_deref(), arguments.page);
         let page = tokio::select! {
             biased;
             _ = &mut interrupt => Err(Failure::error(
@@ -143,14 +143,14 @@ async fn run(
             Ok(page) => page,
             Err(mut failure) => {
                 out.save(&state)?;
-                if failure.exit == Exit::Unavailable && arguments.out.is_some() {
-                    failure.then_try("run the same export command to resume");
+                if failure.exit == Exit::Unavailable {
+                    advise(&mut failure, arguments);
                 }
                 return Err(failure);
             }
         };
         page.warn_of_fallbacks(&mut has_warned);
-        state.has_gaps |= page.lacks_owners();
+        state.has_gaps |= page.may_lack_keys();
         report.skipped_partitions = state.has_gaps;
         for listed in &page.keys {
             let line = line::encode(listed)?;
@@ -171,15 +171,22 @@ async fn run(
     }
 }
 
-/// Rejects a page that lacks a partition's keys because none of its owners responded. A resumed
-/// export then fetches that page again.
+fn advise(failure: &mut Failure, arguments: &Export) {
+    if arguments.out.is_some() {
+        failure.then_try("run the same export command to resume");
+    }
+    if !arguments.partial {
+        failure.then_try("--partial accepts an export that lacks keys");
+    }
+}
+
+/// Rejects a sloppy page that lacks a partition's keys because none of its owners responded. A
+/// resumed export then fetches that page again.
 fn check_page(page: Page, arguments: &Export) -> Result<Page, Failure> {
     if arguments.partial || !page.lacks_owners() {
         return Ok(page);
     }
-    let hint =
-        "wait until `kvasir status` shows them up, or skip their keys with --partial".to_owned();
-    Err(Failure { hint, ..owners::unreachable("some partitions", "the export is incomplete") })
+    Err(owners::unreachable("some partitions", "the export is incomplete"))
 }
 
 enum ExportOutput {

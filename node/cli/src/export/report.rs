@@ -20,7 +20,7 @@ pub struct Report {
     pub per_second: f64,
     /// Whether the listing reached its end without skipping a partition.
     pub complete: bool,
-    /// Whether partitions were skipped because none of their owners responded.
+    /// Whether keys may be missing because too few owners of some partitions responded.
     pub skipped_partitions: bool,
 }
 

@@ -51,6 +51,7 @@ impl Sender {
         put.add("durability", arguments.durability.clone());
         let mut get = QueryString::default();
         get.add("timeout", Some(timeout));
+        get.add("sloppy", arguments.sloppy.map(|sloppy| sloppy.to_string()));
         Ok(Self {
             client,
             bucket: bucket.to_owned().into(),

@@ -129,7 +129,8 @@ async fn perform(mut client: Client, request: Json) -> Result<Json> {
         "delete" => json!({"context": delete(&client, &request).await?.context}),
         "append" => {
             let word = bytes(&request["word"]);
-            let mut update = client.update(name, key, |old| union(old.into_iter().chain([&*word])));
+            let append = |old: Option<&[u8]>| union(old.into_iter().chain([&*word]));
+            let mut update = client.update_retrying(name, key, append);
             if request["merge"] == true {
                 update = update.merge(|siblings| union(siblings.iter().map(|value| &*value.data)));
             }

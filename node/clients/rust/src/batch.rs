@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::Value as Json;
 
 use crate::entry::Sibling;
-use crate::failover::{ApiRequest, Problem, RetryPolicy};
+use crate::failover::{ApiRequest, Problem, RetryPolicy, counted_fallbacks};
 use crate::options::{Target, WriteOptions, format_duration};
 use crate::write::Write;
 use crate::{Client, Delete, Entry, Error, Put, Result};
@@ -67,6 +67,7 @@ struct ItemResult {
     status: u16,
     context: Option<String>,
     etag: Option<String>,
+    replicas: Option<String>,
     owners: Option<String>,
     /// Text for a write, and a number for an error.
     #[serde(default)]
@@ -78,13 +79,15 @@ struct ItemResult {
 }
 
 impl ItemResult {
-    fn into_entry(self, item: &BatchItem, was_repeated: bool) -> Result<Entry> {
+    fn into_entry(self, item: &BatchItem, was_repeated: bool, is_sloppy: bool) -> Result<Entry> {
         let earlier_may_be_stored = was_repeated && item.is_write();
         item.fields.check_acks(self.acks.as_str())?;
-        let Self { status, context, etag, owners, siblings, problem, .. } = self;
+        let Self { status, context, etag, replicas, owners, siblings, problem, .. } = self;
+        let is_unconfirmed =
+            !is_sloppy && counted_fallbacks(replicas.as_deref(), owners.as_deref());
         let reached_owner = !owners.is_some_and(|owners| owners.starts_with("0/"));
         match status {
-            404 if !reached_owner => Err(Error::no_owner()),
+            404 if !reached_owner || is_unconfirmed => Err(Error::no_owner()),
             ..400 | 404 => {
                 Ok(Entry { context, etag, reached_owner, ..Entry::from_siblings(siblings) })
             }
@@ -133,9 +136,10 @@ impl Client {
             .filter(|results| reply.status == 200 && results.len() == items.len())
             .ok_or_else(|| failed(Error::from_reply(&reply)))?;
         let entries = results.into_iter().zip(&items);
-        let entries = Vec::from_iter(
-            entries.map(|(result, item)| result.into_entry(item, reply.may_be_stored)),
-        );
+        let entries =
+            Vec::from_iter(entries.map(|(result, item)| {
+                result.into_entry(item, reply.may_be_stored, self.is_sloppy())
+            }));
         let mut errors = entries.iter().filter_map(|entry| entry.as_ref().err());
         if errors.any(Error::is_transient) {
             self.prefer_next_node();

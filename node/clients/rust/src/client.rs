@@ -94,7 +94,8 @@ impl Client {
         Self { w: Some(level), ..self.clone() }
     }
 
-    /// Sets whether fallback replicas count while owners are down.
+    /// Sets whether fallback replicas count while owners are down. With `true`, a key may be
+    /// reported as missing, or left out of a listing, on the word of a single owner.
     #[must_use]
     pub fn with_sloppy(&self, sloppy: bool) -> Self {
         Self { sloppy: Some(sloppy), ..self.clone() }
@@ -119,8 +120,17 @@ impl Client {
 
     /// Reads a key. A missing key is an entry without values.
     pub async fn get(&self, bucket: &str, key: impl AsRef<[u8]>) -> Result<Entry> {
-        let target = self.add_read_options(Target::key(bucket, key.as_ref()));
-        Entry::from_reply(&self.send(ApiRequest::get(self.finish(target))).await?)
+        Entry::from_reply(&self.read(bucket, key.as_ref()).await?, self.is_sloppy())
+    }
+
+    pub(crate) async fn read(&self, bucket: &str, key: &[u8]) -> Result<Reply> {
+        let target = self.add_read_options(Target::key(bucket, key));
+        self.send(ApiRequest::get(self.finish(target))).await
+    }
+
+    /// Whether the application itself has asked for sloppy quorums.
+    pub(crate) fn is_sloppy(&self) -> bool {
+        self.sloppy == Some(true)
     }
 
     pub(crate) fn write_options(&self) -> WriteOptions {

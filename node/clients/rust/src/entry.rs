@@ -80,7 +80,8 @@ impl Entry {
         Self { siblings, context: None, etag: None, reached_owner: true, expires }
     }
 
-    pub(crate) fn from_reply(reply: &Reply) -> Result<Self> {
+    /// `is_sloppy` says whether the request asked for a sloppy quorum.
+    pub(crate) fn from_reply(reply: &Reply, is_sloppy: bool) -> Result<Self> {
         let header = |name| reply.header(name).map(str::to_owned);
         let missing = Self::from_siblings(Vec::new());
         let entry = match reply.status {
@@ -92,7 +93,7 @@ impl Entry {
             300 => Self::from_siblings(
                 serde_json::from_slice(&reply.body).map_err(|_| Error::from_reply(reply))?,
             ),
-            404 if reply.lacks_owners() => return Err(Error::no_owner()),
+            404 if reply.is_unconfirmed_absence(is_sloppy) => return Err(Error::no_owner()),
             404 if reply.is_problem("not_found") => missing,
             _ => return Err(Error::from_reply(reply)),
         };
@@ -123,4 +124,34 @@ pub struct WriteResult {
     pub etag: Option<String>,
     /// Of an atomic put: a number above those of the key's earlier ones.
     pub fence: Option<u64>,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads a 404 as nodes before 0.10 send it, whoever responded.
+    fn read_missing(agreed: &str, owners: &str, is_sloppy: bool) -> Result<usize, ErrorKind> {
+        let headers = [("x-kvasir-replicas", agreed), ("x-kvasir-owners", owners)];
+        let headers = headers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
+        let reply = Reply {
+            status: 404,
+            headers: headers.into_iter().collect(),
+            body: r#"{"code": "not_found"}"#.into(),
+            server: String::new(),
+            retries: 0,
+            may_be_stored: false,
+        };
+        let entry = Entry::from_reply(&reply, is_sloppy);
+        entry.map(|entry| entry.siblings.len()).map_err(|error| error.kind())
+    }
+
+    #[test]
+    fn fallback_replicas_do_not_show_that_a_key_is_missing() {
+        assert_eq!(read_missing("2/3", "2/3", false), Ok(0));
+        assert_eq!(read_missing("1/3", "1/3", false), Ok(0), "the bucket reads one replica");
+        assert_eq!(read_missing("2/3", "1/3", false), Err(ErrorKind::NoOwner));
+        assert_eq!(read_missing("2/3", "1/3", true), Ok(0));
+        assert_eq!(read_missing("2/3", "0/3", true), Err(ErrorKind::NoOwner));
+    }
 }

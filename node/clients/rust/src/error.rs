@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::failover::{NoResponse, Problem, Reply, is_transient};
+use crate::failover::{NoResponse, OWNERS_UNREACHABLE, Problem, Reply, is_transient};
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -14,7 +14,7 @@ pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 pub enum ErrorKind {
     /// No node served the request before the deadline, or repeating it would not be safe.
     Unavailable,
-    /// A read or delete reached none of the key's owners, so it is unknown whether the key exists.
+    /// A read, listing or delete reached too few owners, so it is unknown whether a key exists.
     NoOwner,
     /// `if_match` or `if_absent` did not hold, or an update lost to others. Nothing was written.
     ConditionFailed,
@@ -69,7 +69,7 @@ impl Error {
     }
 
     pub(crate) fn no_owner() -> Self {
-        let message = "no owner responded, so keys may exist: try again when nodes are back";
+        let message = "too few owners responded, so keys may exist: try again when nodes are back";
         Self::new(ErrorKind::NoOwner, message)
     }
 
@@ -84,6 +84,7 @@ impl Error {
     pub(crate) fn from_problem(status: u16, problem: Problem, earlier_may_be_stored: bool) -> Self {
         let kind = match status {
             412 => ErrorKind::ConditionFailed,
+            _ if problem.code == OWNERS_UNREACHABLE => ErrorKind::NoOwner,
             _ if is_transient(status) => ErrorKind::Unavailable,
             _ => ErrorKind::Other,
         };

@@ -28,6 +28,10 @@ use crate::{Connections, Dial, SendError, ServerAddress, TlsHandshakeError};
 const REPEATS_HEADER: &str = "x-kvasir-repeats";
 /// The number of owners that responded to a read, as in `2/3`. Nodes before 0.8 omit it.
 pub const OWNERS_HEADER: &str = "x-kvasir-owners";
+/// The number of replicas that agreed on a read, in the same form.
+const REPLICAS_HEADER: &str = "x-kvasir-replicas";
+/// The error code of a read that reached too few owners to tell whether a key exists.
+pub const OWNERS_UNREACHABLE: &str = "owners_unreachable";
 /// Enough for a key with a hundred values of the usual size, or twenty of the largest.
 pub const RESPONSE_MAX_BYTES: usize = 512 << 20;
 /// How long an unresponsive server is skipped while others are available.
@@ -60,7 +64,7 @@ impl RetryPolicy {
     }
 }
 
-/// What to do with a read that reached no owner of its key. Another server may reach one.
+/// What to do with a read that [lacks owners](Reply::lacks_owners). Another server may reach them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OwnerlessReads {
     Accept,
@@ -137,6 +141,12 @@ pub(crate) fn is_transient(status: u16) -> bool {
     matches!(status, 429 | 500 | 502 | 503 | 504)
 }
 
+/// Returns whether more replicas agreed on a read than owners took part. Both are as in `2/3`.
+pub(crate) fn counted_fallbacks(agreed: Option<&str>, owners: Option<&str>) -> bool {
+    let count = |text: Option<&str>| text?.split_once('/')?.0.parse::<u32>().ok();
+    count(agreed).zip(count(owners)).is_some_and(|(agreed, owners)| agreed > owners)
+}
+
 impl Reply {
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.get(name)?.to_str().ok()
@@ -147,9 +157,22 @@ impl Reply {
         self.problem().is_some_and(|problem| problem.code == code)
     }
 
-    /// Returns whether this is a read to which only fallback replicas responded.
+    /// Returns whether this is a read to which only fallback replicas responded, or one that the
+    /// node refused because too few owners did.
     pub fn lacks_owners(&self) -> bool {
         self.header(OWNERS_HEADER).is_some_and(|count| count.starts_with("0/"))
+            || (self.status == 503 && self.is_problem(OWNERS_UNREACHABLE))
+    }
+
+    /// Returns whether this read's headers show that a fallback replica was counted.
+    pub fn counted_fallbacks(&self) -> bool {
+        counted_fallbacks(self.header(REPLICAS_HEADER), self.header(OWNERS_HEADER))
+    }
+
+    /// Returns whether this is a 404 that does not show that the key is missing. Nodes send one if
+    /// the request was `sloppy`, and before 0.10 in any case.
+    pub fn is_unconfirmed_absence(&self, is_sloppy: bool) -> bool {
+        self.status == 404 && (self.lacks_owners() || (!is_sloppy && self.counted_fallbacks()))
     }
 
     pub(crate) fn problem(&self) -> Option<Problem> {
@@ -408,24 +431,22 @@ impl<T: Transport> Failover<T> {
             return false;
         }
         attempts.consecutive_tls_errors = 0;
-        let is_final = if is_transient(status) {
-            attempts.may_be_stored |= request.is_write() && reply.has_unknown_outcome();
-            false
-        } else {
-            self.ownerless_reads == OwnerlessReads::Accept || !reply.lacks_owners()
+        attempts.may_be_stored |=
+            is_transient(status) && request.is_write() && reply.has_unknown_outcome();
+        let is_final = match reply.lacks_owners() {
+            true => self.ownerless_reads == OwnerlessReads::Accept,
+            false => !is_transient(status),
         };
         if !is_final && !reply.is_busy() {
             server.reset_after(resets);
         }
-        // A response from fallback replicas says more than an error, and a member's error more than
-        // that of a node outside the cluster.
+        // A value from fallback replicas says more than their lack of one, that more than another
+        // error, and a member's error more than that of a node outside the cluster.
         let rank = |reply: &Reply| {
-            (reply.lacks_owners(), is_transient(reply.status), !reply.is_problem("not_formed"))
+            let is_of_member = !reply.is_problem("not_formed");
+            (reply.lacks_owners(), reply.status < 400, is_transient(reply.status), is_of_member)
         };
-        if is_final
-            || reply.lacks_owners()
-            || attempts.reply.as_ref().is_none_or(|earlier| rank(&reply) >= rank(earlier))
-        {
+        if is_final || attempts.reply.as_ref().is_none_or(|earlier| rank(&reply) >= rank(earlier)) {
             attempts.reply = Some(reply);
         }
         is_final

@@ -29,6 +29,7 @@ mod lock;
 mod options;
 mod pinned;
 mod server_certificate;
+mod settings;
 mod stream;
 mod tls;
 mod tls_error;

@@ -13,8 +13,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::client::{TIMEOUT_MAX, jitter, random_bytes};
-use crate::failover::ApiRequest;
-use crate::options::escape;
 use crate::{Client, Entry, Error, ErrorKind, Level, Result};
 
 /// The rest allows for skew between the nodes' clocks.
@@ -246,14 +244,8 @@ impl Lease {
 
     /// Fails unless the bucket's conditional writes are atomic.
     async fn check_bucket(&self) -> Result<()> {
-        let request = ApiRequest::get(format!("/v1/buckets/{}", escape(self.bucket.as_bytes())));
-        let reply = self.until(self.short_deadline()).send(request).await?;
-        let bucket: serde_json::Value = serde_json::from_slice(&reply.body).unwrap_or_default();
-        let settings = bucket.get("settings").ok_or_else(|| Error::from_reply(&reply))?;
-        match settings["atomic"].as_str() {
-            None | Some("off") => Err(self.not_atomic()),
-            Some(_) => Ok(()),
-        }
+        let settings = self.until(self.short_deadline()).bucket_settings(&self.bucket).await?;
+        if settings.is_atomic { Ok(()) } else { Err(self.not_atomic()) }
     }
 
     fn not_atomic(&self) -> Error {

@@ -47,6 +47,9 @@ struct Page {
     next: Option<String>,
     /// Nodes before 0.8 omit it.
     owners: Option<u32>,
+    /// Nodes before 0.10 count fallback replicas without being asked to.
+    #[serde(default)]
+    standins: u32,
 }
 
 #[derive(Deserialize)]
@@ -97,7 +100,9 @@ impl Client {
     async fn read_page(&self, target: String) -> Result<Page> {
         let reply = self.send(ApiRequest::get(target)).await?;
         match serde_json::from_slice::<Page>(&reply.body) {
-            Ok(page) if page.owners == Some(0) => Err(Error::no_owner()),
+            Ok(page) if page.owners == Some(0) || (page.standins > 0 && !self.is_sloppy()) => {
+                Err(Error::no_owner())
+            }
             Ok(page) if reply.status == 200 => Ok(page),
             _ => Err(Error::from_reply(&reply)),
         }
@@ -183,7 +188,7 @@ impl Client {
             }
             // The cluster was restored from a backup.
             400 if reply.is_problem("bad_context") => self.get(bucket, key).await.map(Break),
-            _ => Entry::from_reply(&reply).map(Break),
+            _ => Entry::from_reply(&reply, self.is_sloppy()).map(Break),
         }
     }
 }

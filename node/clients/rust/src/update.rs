@@ -17,8 +17,9 @@ const TIMEOUTS: u32 = 3;
 impl Client {
     /// Reads the key, and writes and returns what `change` makes of it. A missing key is `None`.
     ///
-    /// Without a [merge function](Update::merge), the write is a compare-and-set. `change` can run
-    /// only once, so a concurrent write is an error of kind [`ErrorKind::ConditionFailed`].
+    /// Without a [merge function](Update::merge), or in a bucket where the last write wins, the
+    /// write is a compare-and-set. `change` can run only once, so a concurrent write is then an
+    /// error of kind [`ErrorKind::ConditionFailed`]: see [`Self::update_retrying`].
     pub fn update<'a, V: Into<Bytes>>(
         &'a self,
         bucket: &str,
@@ -58,8 +59,9 @@ pub struct Update<'a> {
 }
 
 impl<'a> Update<'a> {
-    /// Sets the function that resolves siblings, which are otherwise an error. The write then needs
-    /// no majority, and a concurrent one becomes a sibling unless its value is equal.
+    /// Sets the function that resolves siblings, which are otherwise an error. If the bucket keeps
+    /// siblings, the write then needs no majority, and a concurrent one becomes a sibling unless
+    /// its value is equal.
     pub fn merge<V: Into<Bytes>>(
         self,
         merge: impl FnOnce(&[Value]) -> Result<V, BoxError> + Send + 'a,
@@ -86,7 +88,15 @@ impl<'a> Update<'a> {
     async fn run(mut self) -> Result<Bytes> {
         self.write.check_ttl()?;
         let Some(merge) = self.merge.take() else { return self.run_atomically().await };
-        let entry = self.client.get(&self.write.bucket, &self.write.key).await?;
+        let reply = self.client.read(&self.write.bucket, &self.write.key).await?;
+        let entry = match Entry::from_reply(&reply, true) {
+            // Whatever the owners hold becomes a sibling of this write.
+            Err(error) if error.kind() == ErrorKind::NoOwner => Entry::from_siblings(Vec::new()),
+            entry => entry?,
+        };
+        if !self.client.settings_from(&reply, &self.write.bucket).await?.keeps_siblings {
+            return self.run_atomically().await;
+        }
         let (value, write) = self.apply(&entry, entry.merged(merge)?)?;
         Write { context: entry.context, ..write }.send(self.client).await?;
         Ok(value)
@@ -98,7 +108,7 @@ impl<'a> Update<'a> {
         let (deadline, mut spread) = (Instant::now() + TIMEOUTS * client.timeout, 1);
         loop {
             let started = Instant::now();
-            let entry = client.get(&self.write.bucket, &self.write.key).await?;
+            let entry = read_for_condition(&client, &self.write).await?;
             let (value, write) = self.apply(&entry, entry.value()?.cloned())?;
             let conflict = match replace(&client, &entry, write).await {
                 Err(error) if error.kind() == ErrorKind::ConditionFailed => error,
@@ -127,6 +137,17 @@ impl<'a> Update<'a> {
         }
         Ok((value, write))
     }
+}
+
+/// Reads the key. Fails if a condition would not keep concurrent updates apart.
+async fn read_for_condition(client: &Client, Write { bucket, key, .. }: &Write) -> Result<Entry> {
+    let reply = client.read(bucket, key).await?;
+    let entry = Entry::from_reply(&reply, false)?;
+    if !client.settings_from(&reply, bucket).await?.is_atomic {
+        let fix = format!("kvasir bucket set {bucket} --atomic conditional");
+        return Err(Error::other(format!("this update needs atomic writes: {fix}")));
+    }
+    Ok(entry)
 }
 
 /// Writes if the key is still as in `entry`. After an unknown outcome, sends the same write again

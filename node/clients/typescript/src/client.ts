@@ -5,7 +5,7 @@ import { fromBase64, toBase64 } from "./base64.js";
 import { type Data, type Entry, type SiblingJson, type Value, listedEntry, toValue } from "./entry.js";
 import { KvasirError, NoOwnerError, type Problem, UnavailableError, fromProblem } from "./errors.js";
 import { type ClientOptions, Failover, MAX_BACKOFF_MS, duration, json, sleep } from "./failover.js";
-import { type DeleteOptions, Key, WATCH_WAIT_MS, type PutOptions, type ReadOptions, type WriteOptions, type WriteResult, missedOwners, path } from "./keys.js";
+import { type DeleteOptions, Key, WATCH_WAIT_MS, type PutOptions, type ReadOptions, type WriteOptions, type WriteResult, isUnconfirmed, missedOwners, path } from "./keys.js";
 import { type Lock, type LockOptions, STRICT_READ, holderName, withLock } from "./lock.js";
 import { type Change, type UpdateOptions, update } from "./update.js";
 
@@ -25,8 +25,8 @@ export type BatchItem = { bucket: string; key: Data } & (
 /** The outcome of one batch item. A write's entry has no values. */
 export type BatchResult = { entry: Entry; error?: undefined } | { entry?: undefined; error: KvasirError };
 
-type ResultJson = Problem & { status: number; context?: string | null; etag?: string; acks?: unknown; owners?: string; siblings?: SiblingJson[] };
-type PageJson = { keys: { key?: string; key_b64?: string; values?: SiblingJson[] }[]; next: string | null; owners: number };
+type ResultJson = Problem & { status: number; context?: string | null; etag?: string; acks?: unknown; replicas?: string; owners?: string; siblings?: SiblingJson[] };
+type PageJson = { keys: { key?: string; key_b64?: string; values?: SiblingJson[] }[]; next: string | null; owners: number; standins: number };
 
 /** A running watch retries a refusal once a second, this many times. */
 const WATCH_REFUSALS_MAX = 4;
@@ -62,7 +62,7 @@ export class Client {
     return new Key(this.#failover, bucket, key).write(null, options);
   }
 
-  /** Writes and returns what `change` makes of the key's value. Without `merge`, it starts over after a concurrent write. */
+  /** Writes and returns what `change` makes of the key's value. It starts over after a concurrent write, unless `merge` can resolve that. */
   async update(bucket: string, key: Data, change: Change, options: UpdateOptions = {}): Promise<Value> {
     check(options, [...READ, ...VALUE, "merge", "keepTtl"]);
     return update(new Key(this.#failover, bucket, key), change, options);
@@ -83,7 +83,7 @@ export class Client {
       body: toBytes(JSON.stringify(items.map(itemJson))),
       write: items.every((item) => item.op === "get") ? undefined : isRepeatable ? "repeatable" : "once",
     }, options);
-    const results = json<ResultJson[]>(reply).map((result, index) => batchResult(items[index], result, reply.wasRepeated));
+    const results = json<ResultJson[]>(reply).map((result, index) => batchResult(items[index], result, reply.wasRepeated, options));
     if (results.some(({ error }) => error instanceof UnavailableError)) this.#failover.skip();
     return results;
   }
@@ -107,7 +107,8 @@ export class Client {
     do {
       const query = { r, sloppy, cursor, values, prefix: prefix.length ? prefix : undefined };
       const page = json<PageJson>(await this.#failover.send({ method: "GET", path: `/v1/kv${path(bucket)}`, query }, options));
-      if (page.owners === 0) throw new NoOwnerError();
+      // Nodes before 0.10 count fallback replicas without being asked to.
+      if (page.owners === 0 || (page.standins > 0 && !sloppy)) throw new NoOwnerError();
       for (const row of page.keys) yield [toValue(row.key ?? fromBase64(row.key_b64 ?? "")), listedEntry(row.values ?? [])];
       cursor = page.next ?? undefined;
     } while (cursor);
@@ -166,10 +167,10 @@ function itemJson(item: BatchItem): object {
   return { ...common, value_b64: toBase64(toBytes(item.value)), content_type: item.contentType, ttl, if_none_match: item.ifAbsent ? "*" : undefined };
 }
 
-function batchResult(item: BatchItem, result: ResultJson, wasRepeated: boolean): BatchResult {
+function batchResult(item: BatchItem, result: ResultJson, wasRepeated: boolean, options: ReadOptions): BatchResult {
   if (item.op === "delete" && missedOwners(item.context, result.acks)) return { error: new NoOwnerError(true) };
   const reachedOwner = !result.owners?.startsWith("0/");
-  if (result.status === 404 && !reachedOwner) return { error: new NoOwnerError() };
+  if (result.status === 404 && isUnconfirmed(result.replicas, result.owners, options)) return { error: new NoOwnerError() };
   if (result.status >= 400 && result.status !== 404) return { error: fromProblem(result.status, result, wasRepeated && item.op !== "get") };
   return { entry: listedEntry(result.siblings ?? [], result.context ?? undefined, result.etag, reachedOwner) };
 }

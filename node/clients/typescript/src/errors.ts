@@ -11,10 +11,10 @@ export class KvasirError extends Error {
 /** No node served the request before the deadline, or repeating it would not be safe. */
 export class UnavailableError extends KvasirError {}
 
-/** A read or delete reached none of the key's owners, so it is unknown whether the key exists. */
+/** A read, listing or delete reached too few owners, so it is unknown whether a key exists. */
 export class NoOwnerError extends UnavailableError {
-  constructor(mayBeStored = false) {
-    super("no owner responded, so keys may exist: try again when nodes are back", undefined, mayBeStored);
+  constructor(mayBeStored = false, code?: string) {
+    super("too few owners responded, so keys may exist: try again when nodes are back", code, mayBeStored);
   }
 }
 
@@ -38,9 +38,11 @@ export interface Problem {
   may_be_stored?: boolean;
 }
 
+export const OWNERS_UNREACHABLE = "owners_unreachable";
 export const isTransient = (status: number) => [429, 500, 502, 503, 504].includes(status);
 
 export function fromProblem(status: number, problem: Problem, earlierMayBeStored: boolean): KvasirError {
+  if (problem.code === OWNERS_UNREACHABLE) return new NoOwnerError(earlierMayBeStored || problem.may_be_stored, problem.code);
   const Kind = status === 412 ? ConditionFailedError : isTransient(status) ? UnavailableError : KvasirError;
   const hint = problem.code === "deadline" ? "Try again, or raise attemptTimeoutMs and timeoutMs" : problem.hint;
   const message = `${problem.code ?? status}: ${[problem.detail, hint].filter(Boolean).join(". ")}`;

@@ -6,7 +6,7 @@
 
 import { check, isSet, toBytes } from "./arguments.js";
 import type { Data } from "./entry.js";
-import { KvasirError, type Problem, UnavailableError, fromProblem, isTransient } from "./errors.js";
+import { KvasirError, OWNERS_UNREACHABLE, type Problem, UnavailableError, fromProblem, isTransient } from "./errors.js";
 import { FetchTransport, type Incoming, TRANSPORT, type Transport } from "./transport.js";
 
 export interface ClientOptions {
@@ -163,6 +163,7 @@ export class Failover {
     let [attempts, backoff, mayBeStored, untrusted] = [0, FIRST_BACKOFF_MS, false, 0];
     let last: Problem = { detail: "no time was left" };
     let ownerless: Reply | undefined;
+    let refusal: Problem | undefined;
     while (performance.now() < deadline) {
       const index = (first + attempts) % count;
       const [resets, isQuick] = [this.#resets[index], call.method === "GET" && count === 1 && attempts > 0 && attempts <= QUICK_RETRIES];
@@ -182,6 +183,8 @@ export class Failover {
         if (!problem || problem.code === "not_found") {
           if (call.write || !lacksOwners(reply)) return reply;
           ownerless = reply;
+        } else if (problem.code === OWNERS_UNREACHABLE) {
+          refusal = problem;
         } else if (isTransient(reply.status)) {
           last = { code: problem.code, detail: `${this.#urls[index]}: ${problem.detail}` };
           mayBeStored ||= !!call.write && (problem.may_be_stored ?? (reply.status !== 429 && [undefined, "internal", "deadline"].includes(problem.code)));
@@ -194,7 +197,8 @@ export class Failover {
       this.skip(index, !isBusy && resets === this.#resets[index]);
       if (mayBeStored && call.write === "once") break;
       if (++attempts % choices === 0) {
-        if (ownerless) break;
+        // Each node was tried, since another may be on the owners' side of a partition.
+        if (ownerless || refusal) break;
         if (untrusted === attempts) throw new KvasirError(`no node has a trusted certificate; check KVASIR_CA: ${last.detail}`);
       }
       if (attempts % count === 0) {
@@ -203,6 +207,7 @@ export class Failover {
       }
     }
     if (ownerless) return ownerless;
+    if (refusal) throw fromProblem(503, refusal, mayBeStored);
     throw new UnavailableError(`no node served the request: ${last.detail}`, last.code, mayBeStored);
   }
 

@@ -55,9 +55,18 @@ const MINORITY_WAIT_MS = 1000;
 
 const header = (reply: Reply, name: string) => reply.headers.get(name) ?? undefined;
 
-function entryOf(reply: Reply): Entry {
+/**
+ * Whether a 404 with these counts, such as `2/3`, fails to show that the key is missing. Nodes send one if the request
+ * was sloppy, and before 0.10 in any case. Replicas that agreed but are no owners are fallback replicas.
+ */
+export function isUnconfirmed(agreed: string | undefined, owners: string | undefined, { sloppy }: ReadOptions): boolean {
+  const [agreedCount, ownerCount] = [agreed, owners].map((text) => parseInt(text ?? ""));
+  return ownerCount === 0 || (agreedCount > ownerCount && !sloppy);
+}
+
+export function entryOf(reply: Reply, options: ReadOptions): Entry {
   if (![200, 300, 404].includes(reply.status)) throw unexpected(reply);
-  if (reply.status === 404 && lacksOwners(reply)) throw new NoOwnerError();
+  if (reply.status === 404 && isUnconfirmed(header(reply, "x-kvasir-replicas"), header(reply, "x-kvasir-owners"), options)) throw new NoOwnerError();
   const read = [header(reply, "x-kvasir-context"), header(reply, "etag"), !lacksOwners(reply)] as const;
   if (reply.status !== 200) return listedEntry(reply.status === 300 ? json(reply) : [], ...read);
   // Nodes before 0.9 send only the remaining seconds, rounded up. A whole second does not drift when it is written back.
@@ -74,8 +83,21 @@ export class Key {
     this.#path = `/v1/kv${path(bucket, key)}`;
   }
 
+  read(options: ReadOptions): Promise<Reply> {
+    return this.failover.send({ method: "GET", path: this.#path, query: { r: options.r, sloppy: options.sloppy } }, options);
+  }
+
   async get(options: ReadOptions): Promise<Entry> {
-    return entryOf(await this.failover.send({ method: "GET", path: this.#path, query: { r: options.r, sloppy: options.sloppy } }, options));
+    return entryOf(await this.read(options), options);
+  }
+
+  /** Takes the bucket's settings from the reply to a read. Asks for them without one, or if it is from a node before 0.10. */
+  async settings(limits: CallOptions, read?: Reply): Promise<{ keepsSiblings: boolean; isAtomic: boolean }> {
+    const ask = () => this.failover.send({ method: "GET", path: `/v1/buckets${path(this.bucket)}` }, limits);
+    const { mode, atomic } = read?.headers.has("x-kvasir-mode")
+      ? { mode: header(read, "x-kvasir-mode"), atomic: header(read, "x-kvasir-atomic") }
+      : json<{ settings: { mode?: string; atomic?: string } }>(await ask()).settings;
+    return { keepsSiblings: mode === "siblings", isAtomic: (atomic ?? "off") !== "off" };
   }
 
   /** Puts `value`, or deletes the key if it is null. `expires` takes the place of a TTL. */
@@ -103,7 +125,7 @@ export class Key {
     const [query, headers] = [{ r: options.r, sloppy: options.sloppy }, { "x-kvasir-context": last.context, "if-none-match": last.etag }];
     try {
       const reply = await this.failover.send({ method: "GET", path: this.#path, query, headers, waitMs }, options);
-      if (reply.status !== 304) return entryOf(reply);
+      if (reply.status !== 304) return entryOf(reply, options);
       // Another node may be on the side of a partition where the key is written.
       const [reached, owners] = (header(reply, "x-kvasir-owners") ?? "1/1").split("/").map(Number);
       if (2 * reached > owners) return WATCH_WAIT_MS;

@@ -6,8 +6,8 @@
 
 import type { Entry } from "./entry.js";
 import { ConditionFailedError, LockError, LockLostError, UnavailableError } from "./errors.js";
-import { type CallOptions, json, sleep } from "./failover.js";
-import { type Key, path } from "./keys.js";
+import { type CallOptions, sleep } from "./failover.js";
+import type { Key } from "./keys.js";
 
 export interface LockOptions {
   /** Default: 10,000. */
@@ -141,11 +141,9 @@ class Lease {
 
   /** Throws unless conditional writes are atomic. Returns false if no node responds. */
   async #checkBucket(signal?: AbortSignal): Promise<boolean> {
-    const { bucket, failover } = this.key;
-    const reply = await failover.send({ method: "GET", path: `/v1/buckets${path(bucket)}` }, this.#until(this.#shortDeadline(), signal)).catch(retryable);
-    const isOff = reply && (json<{ settings: { atomic?: string } }>(reply).settings.atomic ?? "off") === "off";
-    if (isOff) throw this.#notAtomic();
-    return !!reply;
+    const settings = await this.key.settings(this.#until(this.#shortDeadline(), signal)).catch(retryable);
+    if (settings && !settings.isAtomic) throw this.#notAtomic();
+    return !!settings;
   }
 
   #notAtomic(): LockError {

@@ -66,6 +66,7 @@ impl Scanner<'_> {
             deadline: self.request.deadline,
         };
         let outcome = route::get(self.worker, request).await?;
+        outcome.responders.confirm_absence(self.request.sloppy, outcome.replicas)?;
         let (set, values) = (outcome.set, self.request.values);
         let bytes = if set.is_large() { set.stored_bytes() } else { 0 };
         let describe = move || match set.outline() {

@@ -51,6 +51,11 @@ pub enum RequestError {
         /// Whether the operation was proposed, and so may still take effect.
         may_be_stored: bool,
     },
+    /// A read found no value, or a list would lack keys, because it had to count fallback replicas.
+    #[error(
+        "too few owners responded ({owners} of {replicas}), and fallback replicas cannot tell whether a key exists"
+    )]
+    OwnersUnreachable { owners: u32, replicas: u32 },
     /// `If-Match` or `If-None-Match` of an atomic write does not hold.
     #[error("{reason}")]
     ConditionFailed {
@@ -189,7 +194,10 @@ impl RequestError {
 
     /// Whether the request ran out of time or of replicas. Another coordinator may do better.
     pub fn is_quorum_failure(&self) -> bool {
-        matches!(self, Self::QuorumNotReached { .. } | Self::Deadline { .. })
+        matches!(
+            self,
+            Self::QuorumNotReached { .. } | Self::Deadline { .. } | Self::OwnersUnreachable { .. }
+        )
     }
 
     /// Converts the error of a write's repeated attempt, after an earlier one reached `stored`

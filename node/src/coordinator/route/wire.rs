@@ -288,6 +288,8 @@ impl From<RequestError> for WireError {
             }
             // Never sent, since the coordinator handles this error itself.
             E::HoldsElements { .. } => Self::NotServing(error.to_string()),
+            // Needs no variant, since the node that the client asked makes that decision.
+            E::OwnersUnreachable { .. } => Self::NotServing(error.to_string()),
         }
     }
 }

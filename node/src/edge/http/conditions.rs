@@ -3,7 +3,7 @@
 //! There the port evaluates a condition with a read, and writes with that read's causal context.
 //! Two concurrent writes can both pass.
 
-use super::problem::{Code, Problem};
+use super::problem::Problem;
 use super::write;
 use crate::coordinator::{Conditions, Coordinator, GetRequest, RequestError};
 
@@ -18,10 +18,12 @@ pub async fn check_by_read(
     let outcome = coordinator.get(read).await.map_err(failed)?;
     let etag = outcome.view().etag().map(|etag| etag.to_string());
     let Some(reason) = conditions.failure(etag.as_deref()) else { return Ok(outcome.token) };
-    if outcome.responders.owners == 0 && etag.is_none() {
-        let detail = "no owner of the key responded, so If-Match cannot be checked";
-        let problem = Problem::new(Code::QuorumNotReached, detail).with("may_be_stored", false);
-        return Err(problem.hint("Try again when an owner is back."));
+    if etag.is_none() {
+        // Even for a sloppy request, a 412 would claim that the key has changed.
+        outcome
+            .responders
+            .confirm_absence(None, outcome.replicas)
+            .map_err(|error| failed(error).hint("Try again when the key's owners are back."))?;
     }
     let (reason, token) = (reason.to_string(), outcome.token);
     Err(failed(RequestError::ConditionFailed { reason, token, etag }))

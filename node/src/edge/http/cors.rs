@@ -14,7 +14,7 @@ use super::content::{HttpResponse, ResponseBody};
 const METHODS: HeaderValue = HeaderValue::from_static("GET, HEAD, PUT, DELETE, POST");
 /// Response headers that a page may read.
 const EXPOSED_HEADERS: HeaderValue = HeaderValue::from_static(
-    "ETag, Last-Modified, Retry-After, X-Kvasir-Context, X-Kvasir-Replicas, X-Kvasir-Owners, X-Kvasir-TTL, X-Kvasir-Acks, X-Kvasir-Expires-Ms, X-Kvasir-Fence",
+    "ETag, Last-Modified, Retry-After, X-Kvasir-Context, X-Kvasir-Replicas, X-Kvasir-Owners, X-Kvasir-TTL, X-Kvasir-Acks, X-Kvasir-Expires-Ms, X-Kvasir-Fence, X-Kvasir-Mode, X-Kvasir-Atomic",
 );
 /// How long a browser may cache a preflight response, in seconds.
 const MAX_AGE: HeaderValue = HeaderValue::from_static("600");

@@ -13,18 +13,21 @@ use hyper::header::{
     X_CONTENT_TYPE_OPTIONS,
 };
 use hyper::{HeaderMap, Response, StatusCode};
+use kvasir_core::ring::AtomicMode;
 use kvasir_core::version::{Etag, Group, View, Vtag};
 use serde::Serialize;
 
 use super::content::{HttpResponse, ResponseBody};
-use super::headers::{CONTEXT, EXPIRES, REPLICAS, SiblingFormat, TTL, fraction, set_owners};
+use super::headers::{
+    ATOMIC, CONTEXT, EXPIRES, MODE, REPLICAS, SiblingFormat, TTL, fraction, set_owners,
+};
 use super::json;
 use super::problem::{Code, Problem};
-use crate::coordinator::{ConditionResult, Conditions, GetOutcome};
+use crate::coordinator::{ConditionResult, Conditions, ConflictMode, GetOutcome};
 use kvasir_core::date::{http_date, rfc3339};
 
 /// Number of headers in a single-value response.
-const HEADER_CAPACITY: usize = 14;
+const HEADER_CAPACITY: usize = 16;
 const OCTET_STREAM: &str = "application/octet-stream";
 /// Appended to the ETag of a sibling list, so that each format has its own ETag.
 const JSON_ETAG_SUFFIX: &str = "-json";
@@ -51,12 +54,32 @@ pub fn response(outcome: &GetOutcome, options: &ReadOptions) -> HttpResponse {
 
 /// Returns the error for a read that found no live value.
 pub fn not_found(outcome: &GetOutcome) -> Problem {
-    if outcome.responders.owners > 0 {
+    if outcome.responders.fallbacks == 0 {
         return Problem::new(Code::NotFound, "no live value is stored under the key");
     }
-    let detail = "no owner of the key responded, and no fallback replica holds a live value; the key may exist";
+    let detail = "no live value was found, but too few owners responded; the key may exist";
     Problem::new(Code::NotFound, detail)
-        .hint("Read again when an owner is back, or set sloppy=false to get an error instead.")
+        .hint("Read again when the owners are back. Without sloppy=true, this is an error.")
+}
+
+/// Adds the settings by which a client chooses a safe way to change the key.
+pub fn with_settings(
+    mut response: HttpResponse,
+    mode: ConflictMode,
+    atomic: AtomicMode,
+) -> HttpResponse {
+    let mode = match mode {
+        ConflictMode::Siblings => "siblings",
+        ConflictMode::LastWriteWins => "lastWriteWins",
+    };
+    let atomic = match atomic {
+        AtomicMode::Off => "off",
+        AtomicMode::Conditional => "conditional",
+        AtomicMode::All => "all",
+    };
+    response.headers_mut().insert(MODE, HeaderValue::from_static(mode));
+    response.headers_mut().insert(ATOMIC, HeaderValue::from_static(atomic));
+    response
 }
 
 fn select_response(
@@ -86,8 +109,8 @@ fn select_response(
     };
     match conditions.evaluate(tag.as_deref()) {
         ConditionResult::Satisfied => {}
-        // No owner responded, so the key's state is unknown. A 412 would claim that it changed.
-        ConditionResult::MatchFailed if groups.is_empty() && outcome.responders.owners == 0 => {}
+        // Too few owners responded to know the key's state. A 412 would claim that it changed.
+        ConditionResult::MatchFailed if groups.is_empty() && outcome.responders.fallbacks > 0 => {}
         ConditionResult::MatchFailed => {
             let detail = "If-Match does not match the key's current ETag";
             return Err(with_etag(Problem::new(Code::PreconditionFailed, detail), tag.as_deref()));

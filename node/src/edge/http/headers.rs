@@ -24,6 +24,10 @@ pub const RESTORE: HeaderName = HeaderName::from_static("x-kvasir-restore");
 pub const REPLICAS: HeaderName = HeaderName::from_static("x-kvasir-replicas");
 /// `owners/N` in read responses: how many of the responding replicas were owners.
 pub const OWNERS: HeaderName = HeaderName::from_static("x-kvasir-owners");
+/// How the bucket treats concurrent writes, in read responses.
+pub const MODE: HeaderName = HeaderName::from_static("x-kvasir-mode");
+/// The bucket's `atomic` setting, in read responses.
+pub const ATOMIC: HeaderName = HeaderName::from_static("x-kvasir-atomic");
 /// A value's remaining TTL, with its unit, in read responses.
 pub const TTL: HeaderName = HeaderName::from_static("x-kvasir-ttl");
 /// When a value expires, in Unix milliseconds, in read responses.

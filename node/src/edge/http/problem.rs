@@ -131,6 +131,8 @@ codes! {
         "Use fewer connections, or another node."
     QuorumNotReached "quorum_not_reached" 503 "Too few replicas responded."
         "Try again when nodes are back, or lower r or w."
+    OwnersUnreachable "owners_unreachable" 503 "Too few owners responded to tell whether a key exists."
+        "Try again when nodes are back, or set sloppy=true to accept an answer that may lack keys."
     NoMajority "no_majority" 503 "Too few members accepted the change in time."
         "Check the settings, then retry when more members are up; the change is idempotent."
     DiskFailed "disk_failed" 503 "This node's disk has failed."

@@ -7,7 +7,7 @@ use hyper::{HeaderMap, Response, StatusCode};
 
 use super::content::{HttpResponse, ResponseBody};
 use super::get::{self, ReadOptions};
-use super::headers::{ACKS, CONTEXT, FENCE, SiblingFormat};
+use super::headers::{ACKS, CONTEXT, FENCE, OWNERS, SiblingFormat};
 use super::problem::{Code, Problem};
 use crate::coordinator::{Acks, Conditions, DeleteOutcome, Durability, PutOutcome, RequestError};
 
@@ -86,6 +86,7 @@ pub fn problem(error: &RequestError, is_write: bool) -> Problem {
         RequestError::QuorumNotReached { .. }
         | RequestError::Interrupted { .. }
         | RequestError::NoMajority { .. } => Code::QuorumNotReached,
+        RequestError::OwnersUnreachable { .. } => Code::OwnersUnreachable,
         RequestError::ConditionFailed { .. } => Code::PreconditionFailed,
         RequestError::Deadline { .. } => Code::Deadline,
         RequestError::Overloaded { .. } => Code::Overloaded,
@@ -122,6 +123,10 @@ pub fn problem(error: &RequestError, is_write: bool) -> Problem {
         RequestError::NoMajority { acks, required, .. } => {
             let hint = "Try again when a majority of the key's owners is back.";
             problem.with("acks", *acks).with("required", *required).hint(hint)
+        }
+        RequestError::OwnersUnreachable { owners, replicas } => {
+            let owners = format!("{owners}/{replicas}");
+            problem.header(OWNERS, &owners).with("owners", owners)
         }
         RequestError::ConditionFailed { token, etag, .. } => {
             let problem =

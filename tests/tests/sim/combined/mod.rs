@@ -78,7 +78,7 @@ const REQUIRED_COVERAGE: &[&str] = &[
     "clears key by key",
     "changes seen by watchers",
     "deletes seen by watchers",
-    "reads that reached no owner",
+    "reads that reached too few owners",
     "restored keys",
     "refused requests",
     "unknown outcomes",

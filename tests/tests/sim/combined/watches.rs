@@ -85,21 +85,17 @@ impl Watches {
         );
     }
 
-    /// Reads the constant key. A read may miss it only if the response shows that a minority of the
-    /// owners took part.
+    /// Reads the constant key. A read may fail, but never miss it.
     async fn read_constant(&self, phase: &Phase<'_>, host: usize) {
         let WatchedKey { key, path, .. } = &self.watched[0];
         let read = phase.client.http(host, HttpRequest::new(Method::GET, path)).await;
-        let Some(read) = read.filter(|read| read.status == 404) else { return };
-        let owners = read.header("x-kvasir-owners");
-        phase.history.count("reads that reached no owner", owners == Some("0/3"));
-        if !matches!(owners, Some("0/3" | "1/3")) {
-            let guarantee = "a read by a majority of the owners sees every acknowledged write";
-            phase.history.record_violation(
-                guarantee,
-                key,
-                format!("404 on node {host}, owners: {owners:?}"),
-            );
+        let Some(read) = read else { return };
+        phase.history.count("reads that reached too few owners", read.status == 503);
+        if read.status == 404 {
+            let guarantee = "an unreachable key is not reported as missing";
+            let detail =
+                format!("404 on node {host}, owners: {:?}", read.header("x-kvasir-owners"));
+            phase.history.record_violation(guarantee, key, detail);
         }
     }
 

@@ -48,8 +48,9 @@ class Client:
     def update(
         self, bucket: str, key: Data, change: Change, merge: Merge | None = None, **options: Unpack[model.UpdateOptions]
     ) -> bytes:
-        """Writes and returns what `change` makes of the key's value. Without `merge`, it starts over after a concurrent
-        write. With it, no majority is needed, and a concurrent write becomes a sibling unless its value is equal."""
+        """Writes and returns what `change` makes of the key's value. It starts over after a concurrent write, unless
+        `merge` is given and the bucket keeps siblings. No majority is needed then, and a concurrent write becomes a
+        sibling unless its value is equal."""
         return self._run(update(self._failover, bucket, key, change, merge, options))
 
     def batch(self, items: Iterable[BatchItem], **options: Unpack[model.BatchOptions]) -> list[BatchResult]:

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+OWNERS_UNREACHABLE = "owners_unreachable"
+
 
 class KvasirError(Exception):
     """A failed request. If `may_be_stored` is true, the write may take effect all the same."""
@@ -17,7 +19,7 @@ class UnavailableError(KvasirError):
 
 
 class NoOwnerError(UnavailableError):
-    """A read or delete reached none of the key's owners, so it is unknown whether the key exists."""
+    """A read, listing or delete reached too few owners, so it is unknown whether a key exists."""
 
 
 class ConditionFailedError(KvasirError):
@@ -46,6 +48,8 @@ class ClosedError(KvasirError, RuntimeError):
 def from_problem(status: int, problem: dict[str, Any], earlier_may_be_stored: bool = False) -> KvasirError:
     """Converts an error response of the HTTP API."""
     kind = ConditionFailedError if status == 412 else UnavailableError if is_transient(status) else KvasirError
+    if problem.get("code") == OWNERS_UNREACHABLE:
+        kind = NoOwnerError
     if problem.get("code") == "deadline":
         problem = problem | {"hint": "Try again, or raise the client's attempt_timeout and timeout"}
     message = f"{problem.get('code', status)}: " + ". ".join(filter(None, [problem.get("detail"), problem.get("hint")]))

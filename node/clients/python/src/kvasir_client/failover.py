@@ -22,7 +22,7 @@ from urllib.request import getproxies, proxy_bypass
 import httpx
 
 from .arguments import check, seconds
-from .errors import ClosedError, KvasirError, UnavailableError, from_problem, is_transient
+from .errors import OWNERS_UNREACHABLE, ClosedError, KvasirError, UnavailableError, from_problem, is_transient
 
 
 @dataclass(frozen=True)
@@ -158,7 +158,7 @@ class Failover:
         """Returns a response below 400 or a key's 404, and raises all others."""
         deadline, count = time.monotonic() + self.timeout + call.wait, len(self.nodes.urls)
         first, attempts, untrusted, backoff = self.nodes.current, 0, 0, FIRST_BACKOFF
-        may_be_stored, ownerless, cause, code = False, None, "no time was left", None
+        may_be_stored, ownerless, refusal, cause, code = False, None, None, "no time was left", None
         choices = count if count > 1 else BALANCED_NODES
         while (left := deadline - time.monotonic()) > 0:
             index = (first + attempts) % count
@@ -183,6 +183,8 @@ class Failover:
                     if call.is_write or not lacks_owners(response):
                         return response
                     ownerless = response
+                elif problem.get("code") == OWNERS_UNREACHABLE:
+                    refusal = problem
                 elif is_transient(response.status_code):
                     cause, code = f"{url}: {problem.get('detail')}", problem.get("code")
                     is_unknown = code in (None, "internal", "deadline") and response.status_code != 429
@@ -198,7 +200,8 @@ class Failover:
                 self.nodes.reset(index, generation)
             if may_be_stored and not call.is_repeatable:
                 break
-            if attempts % choices == 0 and ownerless is not None:
+            # Each node was tried, since another may be on the owners' side of a partition.
+            if attempts % choices == 0 and (ownerless is not None or refusal):
                 break
             if untrusted == attempts == choices:
                 raise KvasirError(f"no node has a trusted certificate; check KVASIR_CA: {cause}")
@@ -207,6 +210,8 @@ class Failover:
                 backoff = FIRST_BACKOFF if is_quick else min(2 * backoff, MAX_BACKOFF)
         if ownerless is not None:
             return ownerless
+        if refusal:
+            raise from_problem(503, refusal, may_be_stored)
         raise UnavailableError(f"no node served the request: {cause}", code, may_be_stored)
 
     def _request(self, call: Call, url: str, limit: float, wait: float, is_repeat: bool) -> httpx.Request:

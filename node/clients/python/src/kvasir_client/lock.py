@@ -16,7 +16,7 @@ from typing import Protocol
 from . import operations
 from .arguments import as_bytes, seconds
 from .errors import ConditionFailedError, KvasirError, LockError, LockLostError, UnavailableError
-from .failover import Call, Failover, Operation
+from .failover import Failover, Operation
 from .model import Entry
 
 USABLE_TTL = 0.9
@@ -110,12 +110,11 @@ class Lease:
 
     def _check_bucket(self) -> Operation[bool]:
         """Raises unless conditional writes are atomic. Returns False if no node responds."""
-        call = Call("GET", "/v1/buckets" + operations.path(self._bucket))
         try:
-            response = yield from self._until(self._short_deadline()).send(call)
+            settings = yield from operations.settings(self._until(self._short_deadline()), self._bucket)
         except UnavailableError:
             return False
-        if response.json()["settings"].get("atomic", "off") == "off":
+        if not settings.is_atomic:
             raise self._not_atomic()
         return True
 

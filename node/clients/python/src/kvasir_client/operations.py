@@ -5,7 +5,7 @@ from base64 import b64decode, b64encode
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
-from typing import Any
+from typing import Any, NamedTuple
 from urllib.parse import quote
 
 import httpx
@@ -26,7 +26,14 @@ WATCH_REFUSALS_MAX = 4
 ROTATION_REFUSALS_MAX = 300
 """The same while its credentials may be rotating. A mounted Secret can take minutes to follow."""
 EPOCH, MILLISECOND = datetime.fromtimestamp(0, UTC), timedelta(milliseconds=1)
-NO_OWNER = "no owner of the key responded, so it may exist: try again when nodes are back"
+NO_OWNER = "too few owners responded, so keys may exist: try again when nodes are back"
+
+
+class Settings(NamedTuple):
+    """The bucket settings on which the safety of updates and locks depends."""
+
+    keeps_siblings: bool
+    is_atomic: bool
 
 
 def path(*segments: Data) -> str:
@@ -59,11 +66,19 @@ def json_of(response: httpx.Response) -> Any:
     return response.json()
 
 
-def entry_of(response: httpx.Response) -> Entry:
-    reached_owner = not lacks_owners(response)
-    if response.status_code == 404 and not reached_owner:
+def is_unconfirmed(agreed: str | None, owners: str | None, options: Options) -> bool:
+    """Whether a 404 with these counts, such as `2/3`, fails to show that the key is missing. Nodes send one if the
+    request was sloppy, and before 0.10 in any case. Replicas that agreed but are no owners are fallback replicas."""
+    if not (agreed and owners):
+        return False
+    agreed_count, owner_count = (int(text.split("/")[0]) for text in (agreed, owners))
+    return owner_count == 0 or (agreed_count > owner_count and not options.get("sloppy"))
+
+
+def entry_of(response: httpx.Response, options: Options) -> Entry:
+    entry, headers, reached_owner = Entry(()), response.headers, not lacks_owners(response)
+    if response.status_code == 404 and is_unconfirmed(headers.get("x-kvasir-replicas"), headers.get("x-kvasir-owners"), options):
         raise NoOwnerError(NO_OWNER)
-    entry, headers = Entry(()), response.headers
     if response.status_code == 300:
         entry = listed_entry(response.json())
     elif response.status_code == 200:
@@ -90,9 +105,22 @@ def expiry_of(headers: httpx.Headers) -> datetime | None:
         return datetime.max.replace(tzinfo=UTC)
 
 
+def read(failover: Failover, bucket: str, key: Data, options: Options) -> Operation[httpx.Response]:
+    return failover.send(Call("GET", "/v1/kv" + path(bucket, key), pick(options, READ)))
+
+
 def get(failover: Failover, bucket: str, key: Data, options: Options) -> Operation[Entry]:
     check(options, READ)
-    return entry_of((yield from failover.send(Call("GET", "/v1/kv" + path(bucket, key), options))))
+    return entry_of((yield from read(failover, bucket, key, options)), options)
+
+
+def settings(failover: Failover, bucket: str, response: httpx.Response | None = None) -> Operation[Settings]:
+    """Takes the settings from the response to a read. Asks for them without one, or if it is from a node before 0.10."""
+    if response is not None and "x-kvasir-mode" in response.headers:
+        found = {name: response.headers.get(f"x-kvasir-{name}") for name in ("mode", "atomic")}
+    else:
+        found = json_of((yield from failover.send(Call("GET", "/v1/buckets" + path(bucket)))))["settings"]
+    return Settings(found.get("mode") == "siblings", found.get("atomic", "off") != "off")
 
 
 def write(failover: Failover, bucket: str, key: Data, value: Data | None, options: Options) -> Operation[WriteResult]:
@@ -135,7 +163,7 @@ def batch(failover: Failover, items: Iterable[BatchItem], options: Options) -> O
     body, headers = json.dumps(list(map(item_json, items))).encode(), {"content-type": "application/json"}
     response = yield from failover.send(Call("POST", "/v1/batch", options, headers, body, is_write, is_repeatable))
     was_repeated = "x-kvasir-repeats" in response.request.headers
-    results = [batch_result(item, result, was_repeated) for item, result in zip(items, json_of(response), strict=True)]
+    results = [batch_result(item, result, was_repeated, options) for item, result in zip(items, json_of(response), strict=True)]
     if any(isinstance(result.error, UnavailableError) for result in results):
         failover.nodes.leave_current()
     return results
@@ -153,11 +181,11 @@ def item_json(item: Options) -> dict[str, Any]:
     return fields | ({"ttl": duration(fields["ttl"])} if "ttl" in fields else {})
 
 
-def batch_result(item: Options, result: dict[str, Any], was_repeated: bool) -> BatchResult:
+def batch_result(item: Options, result: dict[str, Any], was_repeated: bool, options: Options) -> BatchResult:
     if item["op"] == "delete" and missed_owners(item, result.get("acks")):
         return BatchResult(None, NoOwnerError(NO_OWNER, None, True))
     reached_owner = not str(result.get("owners", "")).startswith("0/")
-    if result["status"] == 404 and not reached_owner:
+    if result["status"] == 404 and is_unconfirmed(result.get("replicas"), result.get("owners"), options):
         return BatchResult(None, NoOwnerError(NO_OWNER))
     if result["status"] >= 400 and result["status"] != 404:
         return BatchResult(None, from_problem(result["status"], result, was_repeated and item["op"] != "get"))
@@ -176,8 +204,9 @@ def page(
     prefix = b"" if prefix is None else as_bytes(prefix, "a prefix")
     query = {**options, "prefix": prefix or None, "cursor": cursor, "values": has_values or None}
     found = json_of((yield from failover.send(Call("GET", "/v1/kv" + path(bucket), query))))
-    if found["owners"] == 0:
-        raise NoOwnerError("the listing reached no owner of some keys: try again when nodes are back")
+    # Nodes before 0.10 count fallback replicas without being asked to.
+    if found["owners"] == 0 or (found["standins"] and not options.get("sloppy")):
+        raise NoOwnerError(NO_OWNER)
     return [(listed_key(row), listed_entry(row.get("values", []))) for row in found["keys"]], found["next"]
 
 
@@ -196,7 +225,7 @@ def poll(failover: Failover, bucket: str, key: Data, last: Entry, wait: float, o
         # The cluster was restored from a backup.
         return (yield from get(failover, bucket, key, options))
     if response.status_code != 304:
-        return entry_of(response)
+        return entry_of(response, options)
     # Another node may be on the side of a partition where the key is written.
     reached, owners = map(int, response.headers.get("x-kvasir-owners", "1/1").split("/"))
     if reached <= owners // 2:

@@ -5,10 +5,10 @@ import time
 from typing import Any
 
 from .arguments import as_bytes, check
-from .errors import ConditionFailedError, KvasirError
+from .errors import ConditionFailedError, KvasirError, NoOwnerError
 from .failover import MAX_BACKOFF, Failover, Operation
 from .model import Change, Data, Entry, Merge
-from .operations import EPOCH, MILLISECOND, READ, VALUE, WRITE, Options, get, pick, write
+from .operations import EPOCH, MILLISECOND, READ, VALUE, WRITE, Options, entry_of, get, pick, read, settings, write
 
 TIMEOUTS = 3
 """An update competes with other writers for this many of the client's timeouts."""
@@ -16,21 +16,35 @@ TIMEOUTS = 3
 
 def update(failover: Failover, bucket: str, key: Data, change: Change, merge: Merge | None, options: Options) -> Operation[bytes]:
     check(options, READ | WRITE | VALUE | {"keep_ttl"})
-    if merge is None:
+    if merge is not None and not callable(merge):
+        raise TypeError(f"merge must be a function, not {type(merge).__name__}")
+    if merge is None or (entry := (yield from read_siblings(failover, bucket, key, options))) is None:
         # The condition is checked among the owners, so it must come from them.
         return (yield from update_atomically(failover, bucket, key, change, {**options, "sloppy": False}))
-    if not callable(merge):
-        raise TypeError(f"merge must be a function, not {type(merge).__name__}")
-    entry = yield from get(failover, bucket, key, pick(options, READ))
     value = as_bytes(change(entry.merged(merge)))
     yield from write(failover, bucket, key, value, inherit(entry, options) | {"context": entry.context})
     return value
 
 
+def read_siblings(failover: Failover, bucket: str, key: Data, options: Options) -> Operation[Entry | None]:
+    """Returns what can be found of the key, or None if the bucket would keep only one of two concurrent writes."""
+    response = None
+    try:
+        response = yield from read(failover, bucket, key, options)
+        entry = entry_of(response, {"sloppy": True})
+    except NoOwnerError:
+        # Whatever the owners hold becomes a sibling of the write.
+        entry = Entry(())
+    return entry if (yield from settings(failover, bucket, response)).keeps_siblings else None
+
+
 def update_atomically(failover: Failover, bucket: str, key: Data, change: Change, options: Options) -> Operation[bytes]:
     deadline, spread = time.monotonic() + TIMEOUTS * failover.timeout, 1
     while (started := time.monotonic()) < deadline:
-        entry = yield from get(failover, bucket, key, pick(options, READ))
+        response = yield from read(failover, bucket, key, options)
+        entry = entry_of(response, options)
+        if not (yield from settings(failover, bucket, response)).is_atomic:
+            raise KvasirError(f"this update needs atomic writes: kvasir bucket set {bucket} --atomic conditional")
         value = as_bytes(change(entry.value))
         if (yield from compare_and_set(failover, bucket, key, entry, value, options)):
             return value

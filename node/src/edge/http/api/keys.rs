@@ -43,9 +43,24 @@ impl Api {
             {
                 self.stats.conflicts_returned.fetch_add(1, Relaxed);
             }
-            Ok(get::response(outcome, &options))
+            self.read_response(&request, outcome, &options)
         };
         outcome.process(request.deadline, respond).await
+    }
+
+    fn read_response(
+        &self,
+        request: &KeyParams,
+        outcome: &GetOutcome,
+        options: &get::ReadOptions,
+    ) -> Result<HttpResponse, Problem> {
+        if options.vtag.is_some_and(|vtag| outcome.view().find(vtag).is_none()) {
+            let confirmed =
+                outcome.responders.confirm_absence(request.query.sloppy, outcome.replicas);
+            confirmed.map_err(|error| write::problem(&error, false))?;
+        }
+        let atomic = self.buckets.atomic(&request.bucket);
+        Ok(get::with_settings(get::response(outcome, options), outcome.conflict_mode, atomic))
     }
 
     pub(super) async fn watch(
@@ -67,7 +82,7 @@ impl Api {
             WatchOutcome::Changed(outcome) => {
                 let respond = |outcome: &GetOutcome| {
                     self.gate.check_response_budget()?;
-                    Ok(get::response(outcome, &options))
+                    self.read_response(&request, outcome, &options)
                 };
                 outcome.process(request.deadline, respond).await
             }
