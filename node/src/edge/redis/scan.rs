@@ -32,8 +32,6 @@ const CURSOR_SHIFT: u32 = 11;
 const PAGE_TIME: Duration = Duration::from_millis(100);
 /// Short, because many clients send INFO when they connect.
 const INFO_TIMEOUT: Duration = Duration::from_millis(200);
-const NO_OWNER: &str = "TRYAGAIN no owner of some keys responded, so the result would be incomplete. \
-     try: another node, or kvasir status";
 const PARTLY_FLUSHED: &str = "some keys may have been deleted; repeat the command";
 
 /// A cursor too large to shift is a full hash, issued by a node of an earlier version.
@@ -79,8 +77,7 @@ impl RedisPort {
 
     async fn list(&self, request: ListRequest) -> Result<ListPage, RedisReply> {
         let _permit = self.gate.enter(SINGLE_WEIGHT)?;
-        let page = self.coordinator.list(request).await?;
-        if page.lacks_owners() { Err(RedisReply::Error(NO_OWNER.to_string())) } else { Ok(page) }
+        Ok(self.coordinator.list(request).await?)
     }
 
     /// SCAN: returns a page of keys and the next cursor.
