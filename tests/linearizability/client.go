@@ -97,7 +97,7 @@ func (c *connection) read() (string, error) {
 	switch {
 	case kind == '+' || kind == ':':
 		return rest, nil
-	case kind == '-' && strings.HasPrefix(rest, "TRYAGAIN"):
+	case kind == '-' && (strings.HasPrefix(rest, "TRYAGAIN") || strings.HasPrefix(rest, "LOADING")):
 		return "", fmt.Errorf("%w: %s", errRefused, rest)
 	case kind == '-' && strings.HasPrefix(rest, "UNKNOWN"):
 		return "", errors.New(rest)

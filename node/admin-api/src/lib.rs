@@ -54,8 +54,8 @@ pub use probes::{Probe, ProbeCheck, ProbeStatus};
 pub use problem::{ApiResult, Problem};
 pub use recovery::RecoveryPlan;
 pub use repair::{
-    Comparison, ComparisonCause, PriorityPeer, RepairAction, RepairRequest, RepairStatus,
-    TreeStatus,
+    Comparison, ComparisonCause, LateWrite, PriorityPeer, RepairAction, RepairRequest,
+    RepairStatus, TreeStatus,
 };
 pub use replacement::Replacement;
 pub use replica::{ActorName, DotName, ReplicaRead, ReplicaSibling, VersionRow};

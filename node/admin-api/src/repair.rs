@@ -110,6 +110,9 @@ pub struct RepairStatus {
     /// Nodes that are compared first, because hints may not cover all the writes that they missed.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub compared_first: Vec<PriorityPeer>,
+    /// The oldest write that an owner is late to answer. It gets a hint only once it has failed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub late_write: Option<LateWrite>,
     /// The most recent comparisons, newest first; at most eight.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub last_comparisons: Vec<Comparison>,
@@ -123,8 +126,19 @@ pub struct RepairStatus {
 #[serde(rename_all = "camelCase")]
 pub struct PriorityPeer {
     pub node: NodeId,
-    /// The number of partitions that both nodes own, and that are therefore compared.
+    /// The number of partitions that have yet to be compared.
     pub partitions: u32,
+    /// Whether the node is known to have missed writes that no hint covers.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub missed_writes: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct LateWrite {
+    pub node: NodeId,
+    /// Milliseconds since the write was sent.
+    pub for_ms: u64,
 }
 
 /// One comparison with another node.
@@ -143,7 +157,7 @@ pub struct Comparison {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum ComparisonCause {
-    /// The node was down for longer than hints are kept, or hints were lost while it was down.
+    /// Either node may have missed writes that no hint covers.
     Returned,
     /// A requested round.
     Asked,

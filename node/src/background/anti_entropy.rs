@@ -7,7 +7,7 @@
 //!
 //! Nothing is compared while this node is not serving, since its data may have been rolled back.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,7 +17,7 @@ use kvasir_core::hinted_handoff::ByteRateLimiter;
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::{
     Exchange, ExchangeJob, ExchangeLimits, ExchangeStep, KeyRecord, MergeOutcome, MerkleReply,
-    MerkleRequest, Neighbours, RepairScope, encode_sort_key, step_pause_ms,
+    MerkleRequest, RepairScope, encode_sort_key, step_pause_ms,
 };
 use kvasir_core::ring::document::record::OperationKind;
 use kvasir_core::ring::{Durability, Partition};
@@ -37,7 +37,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 
 pub struct AntiEntropy {
     pub replica: Arc<Replica>,
-    /// Provides the number of lost hints.
+    /// Knows which owners have missed writes without a hint.
     pub hint_store: Arc<HintStore>,
     pub views: Arc<SharedView>,
     pub peers: Rc<Peers>,
@@ -67,16 +67,6 @@ enum ExchangeError {
     TimedOut,
 }
 
-#[derive(Default)]
-struct DocumentCache {
-    epoch: u64,
-    neighbours: Neighbours,
-    /// Whether an operation is recreating replicas on this node.
-    is_recreating: bool,
-    /// The IDs of the cluster document's repair operations that this node has started or skipped.
-    started_repairs: Option<BTreeSet<String>>,
-}
-
 /// The bytes that a comparison has transferred, and the reclaim generations of the data in transit,
 /// which let the receiver reject data that could predate an erasure. One generation per direction
 /// is enough, because an exchange merges a whole reply before its next request, and sends
@@ -92,9 +82,28 @@ struct TransferState {
 
 impl AntiEntropy {
     pub async fn run(self) {
-        let mut cache = DocumentCache::default();
+        tokio::join!(self.observe_periodically(), self.run_jobs());
+    }
+
+    /// An outage can begin and end within one comparison.
+    async fn observe_periodically(&self) {
         loop {
-            self.update_schedule(&mut cache);
+            tokio::time::sleep(POLL_INTERVAL).await;
+            self.repairs.observe(&self.views, self.hint_store.unhinted());
+        }
+    }
+
+    async fn run_jobs(&self) {
+        // The IDs of the cluster document's repair operations that this node has started or skipped.
+        let mut started_repairs = None;
+        loop {
+            let view = self.views.load();
+            self.repairs.observe(&self.views, self.hint_store.unhinted());
+            match view.formed.as_ref().filter(|_| view.not_serving_reason.is_none()) {
+                Some(formed) => self.start_recorded_repairs(&mut started_repairs, formed, view.me),
+                None => started_repairs = None,
+            }
+            drop(view);
             let job = self.repairs.schedule().next(self.repairs.now_ms());
             match job {
                 Some(job) => self.run_job(&job).await,
@@ -106,39 +115,11 @@ impl AntiEntropy {
         }
     }
 
-    fn update_schedule(&self, cache: &mut DocumentCache) {
-        let view = self.views.load();
-        let usage = self.hint_store.usage();
-        let lost = usage.hints_overflowed.load(Relaxed) + usage.hints_expired.load(Relaxed);
-        let formed = view.formed.as_ref().filter(|_| view.not_serving_reason.is_none());
-        let Some(formed) = formed else {
-            *cache = DocumentCache::default();
-            self.repairs.schedule().update(self.repairs.now_ms(), &Neighbours::default());
-            return;
-        };
-        let was_recreating = cache.is_recreating;
-        if cache.epoch != formed.ring.epoch() {
-            cache.is_recreating = is_recreating(formed, view.me);
-            cache.epoch = formed.ring.epoch();
-            cache.neighbours.k = formed.ring.document().partition_bits;
-            cache.neighbours.shared = shared_partitions(formed, view.me);
-        }
-        cache.neighbours.up =
-            cache.neighbours.shared.keys().copied().filter(|n| view.rank(*n) < 2).collect();
-        cache.neighbours.hints_lost = lost;
-        self.repairs.schedule().update(self.repairs.now_ms(), &cache.neighbours);
-        // While a slot is being fenced, writes neither reach it nor leave a hint.
-        if was_recreating && !cache.is_recreating {
-            self.repairs.schedule().prioritize_all();
-        }
-        self.start_recorded_repairs(cache, formed, view.me);
-    }
-
     /// Starts the repair operations in the cluster document. Skips those from before this boot,
     /// because every boot compares everything anyway.
     fn start_recorded_repairs(
         &self,
-        cache: &mut DocumentCache,
+        started: &mut Option<BTreeSet<String>>,
         formed: &FormedCluster,
         me: NodeId,
     ) {
@@ -147,8 +128,9 @@ impl AntiEntropy {
             let operation = &record.operation;
             operation.kind == OperationKind::Repair && operation.node.is_none_or(|node| node == me)
         });
-        let started = cache.started_repairs.get_or_insert_with(|| {
-            let before = repairs.clone().filter(|(_, record)| record.finished < cache.epoch);
+        let started = started.get_or_insert_with(|| {
+            let before =
+                repairs.clone().filter(|(_, record)| record.finished < formed.ring.epoch());
             before.map(|(id, _)| id.clone()).collect()
         });
         for (id, _) in repairs {
@@ -355,29 +337,4 @@ impl AntiEntropy {
         tokio::time::sleep(Duration::from_millis(pause)).await;
         Ok(merged)
     }
-}
-
-/// Returns, for each other owner, the partitions that it shares with this node.
-fn shared_partitions(formed: &FormedCluster, me: NodeId) -> BTreeMap<NodeId, Vec<u32>> {
-    let mut by_peer: BTreeMap<NodeId, Vec<u32>> = BTreeMap::new();
-    for partition in Partition::all(formed.ring.document().partition_bits) {
-        if !formed.ring.is_owner(partition, me) {
-            continue;
-        }
-        // Skip a moving partition. Its new owner copies all of it, so data would be sent twice.
-        let entry = formed.ring.document().entry(partition);
-        if entry.is_none_or(|entry| entry.is_changing()) {
-            continue;
-        }
-        for owner in formed.ring.owners(partition).iter().filter(|owner| owner.node != me) {
-            by_peer.entry(owner.node).or_default().push(partition.index);
-        }
-    }
-    by_peer
-}
-
-fn is_recreating(formed: &FormedCluster, me: NodeId) -> bool {
-    let operations = formed.ring.document().operations.values();
-    let recreating = operations.filter(|record| record.recreates().is_some());
-    recreating.flat_map(|record| record.moves()).any(|planned| planned.to == me)
 }

@@ -5,20 +5,22 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use kvasir_admin_api::TreeStatus;
-use kvasir_core::id::NodeId;
 use kvasir_core::merkle::{
     ExchangeSchedule, ExchangeSummary, MerkleTree, RepairRound, RepairScope, ScheduleMetrics,
+    UrgentPeer,
 };
 use kvasir_core::ring::Partition;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use crate::replica::MerkleIndex;
+use super::neighbours::NeighbourTracker;
+use crate::replica::{MerkleIndex, SharedView, UnhintedWrites};
 
 /// The schedule, and the counters since boot.
 #[derive(Debug)]
 pub struct AntiEntropyState {
     schedule: Mutex<ExchangeSchedule>,
+    neighbours: Mutex<NeighbourTracker>,
     trees: Arc<MerkleIndex>,
     started: Instant,
     /// Notified when a repair is requested.
@@ -45,8 +47,8 @@ pub struct RepairMetrics {
     pub schedule: ScheduleMetrics,
     /// Milliseconds since each partition was compared with all its other owners.
     pub ages: BTreeMap<Partition, u64>,
-    /// Peers that are compared first, each with the number of partitions to compare.
-    pub priority_peers: Vec<(NodeId, u32)>,
+    /// Peers that are compared first.
+    pub priority_peers: Vec<UrgentPeer>,
     /// The most recent comparisons, newest first.
     pub history: Vec<ExchangeSummary>,
     pub sent_bytes: u64,
@@ -58,9 +60,10 @@ pub struct RepairMetrics {
 }
 
 impl AntiEntropyState {
-    pub fn new(schedule: ExchangeSchedule, trees: Arc<MerkleIndex>) -> Self {
+    pub fn new(interval_ms: u64, trees: Arc<MerkleIndex>) -> Self {
         Self {
-            schedule: Mutex::new(schedule),
+            schedule: Mutex::new(ExchangeSchedule::new(interval_ms)),
+            neighbours: Mutex::default(),
             trees,
             started: Instant::now(),
             requested: Notify::new(),
@@ -80,6 +83,16 @@ impl AntiEntropyState {
     /// Locks the schedule. Do not hold the guard across an await.
     pub fn schedule(&self) -> MutexGuard<'_, ExchangeSchedule> {
         self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Tells the schedule what has happened in the cluster. Does nothing without a Merkle tree.
+    pub fn observe(&self, views: &SharedView, unhinted: &UnhintedWrites) {
+        if self.trees.is_enabled() {
+            let mut schedule = self.schedule();
+            let mut neighbours = self.neighbours.lock().unwrap_or_else(PoisonError::into_inner);
+            neighbours.update(&mut schedule, &views.load(), self.now_ms());
+            unhinted.take_missed().into_iter().for_each(|node| schedule.record_missed_write(node));
+        }
     }
 
     /// Requests a repair, and resumes a paused schedule. Returns false if too many are queued.

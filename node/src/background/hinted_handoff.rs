@@ -337,6 +337,7 @@ impl HintedHandoff {
         if target == me || !owners.contains(&target) || !owners.contains(&me) {
             return Ok(Some(Action::DropHint { is_expired: false }));
         } else if u128::from(age) > self.hints_max_age.as_millis() {
+            self.hint_store.unhinted().record_missed(target);
             return Ok(Some(Action::DropHint { is_expired: true }));
         } else if pass.address(target).is_none() {
             return Ok(None);

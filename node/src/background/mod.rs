@@ -7,6 +7,7 @@ pub mod anti_entropy_state;
 pub mod handoff_schedule;
 pub mod hinted_handoff;
 pub mod merkle_scrub;
+mod neighbours;
 pub mod notify;
 pub mod purge;
 pub mod reclaim;

@@ -57,6 +57,16 @@ pub enum TopicSelector {
     Patterns,
 }
 
+/// Whether a node has lost messages for the node that it tells.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LossReport {
+    pub boot_nonce: u64,
+    /// Rises whenever a message may have been lost. It is 0 until then.
+    pub last_loss: u64,
+    /// This boot publishes nothing more.
+    pub is_final: bool,
+}
+
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PubSubRequest {
     /// The sender's topics have changed.
@@ -67,6 +77,12 @@ pub enum PubSubRequest {
     Deliver { sequence: Version, messages: Vec<Message> },
     /// Count the subscriptions made in `databases`, a bit mask.
     Count { selector: TopicSelector, databases: u16 },
+    /// Return a [`LossReport`], after an `Invalidate` if `invalidate`. Since feature level 10.
+    Check { invalidate: bool },
+    /// Take the report, and then `Deliver`. Since feature level 10.
+    DeliverAfter { report: LossReport, sequence: Version, messages: Vec<Message> },
+    /// The sender is stopping. Since feature level 10.
+    Farewell(LossReport),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,4 +93,5 @@ pub enum PubSubReply {
     Delivered(Vec<u64>),
     /// Names with their counts, none of which is 0.
     Counted(Vec<(Bytes, u64)>),
+    Checked(LossReport),
 }

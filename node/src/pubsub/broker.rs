@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::future::join_all;
 use kvasir_core::id::NodeId;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
 use super::hub::{Hub, Outgoing, PubSubPeer};
 use super::mailbox::bytes;
@@ -27,18 +27,20 @@ use crate::time_slice::{pause, timed};
 const CLIENT_WAIT_TIMEOUT: Duration = MIRROR_TTL;
 /// Timeout for one batch. Delivery continues after the publishers have stopped waiting.
 const BATCH_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_PAUSE: Duration = Duration::from_millis(20);
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// For this long, a peer that has announced a subscription counts as up, regardless of gossip.
 /// Gossip takes a few rounds to report that a node is back.
 const ASSUME_UP_FOR: Duration = Duration::from_secs(30);
+/// How long a command waits for a node that is starting.
+const START_WAIT: Duration = Duration::from_secs(2);
 /// Limit on the messages queued for one peer.
 const QUEUE_MAX_BYTES: u64 = 32 << 20;
 
 /// The request was rejected without any effect, and can be retried.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BrokerError {
-    #[error("this node is not serving clients yet")]
-    NotServing,
+    #[error("{0}")]
+    NotServing(String),
     #[error("too many messages wait for another node")]
     Full,
 }
@@ -104,22 +106,45 @@ pub struct Broker {
 }
 
 /// Returns the other nodes that may have Pub/Sub clients, including joining and departed ones.
-fn other_members(view: &ClusterView) -> impl Iterator<Item = NodeId> {
-    view.members.keys().copied().filter(|node| *node != view.me)
+pub(super) fn other_members(view: &ClusterView) -> impl Iterator<Item = NodeId> {
+    let listed = view.formed.iter().flat_map(|formed| formed.ring.document().members.keys());
+    let undiscovered = listed.filter(|node| !view.members.contains_key(node));
+    view.members.keys().chain(undiscovered).copied().filter(|node| *node != view.me)
 }
 
 /// Whether `node` is up according to gossip.
-fn is_up(view: &ClusterView, node: NodeId) -> bool {
+pub(super) fn is_up(view: &ClusterView, node: NodeId) -> bool {
     view.reachable(node).is_some()
 }
 
+/// Whether the cluster document lists `node`.
+pub(super) fn is_listed(view: &ClusterView, node: NodeId) -> bool {
+    view.formed.as_ref().is_some_and(|formed| formed.ring.document().members.contains_key(&node))
+}
+
+pub(super) fn reports_losses(view: &ClusterView) -> bool {
+    view.formed.as_ref().is_some_and(|formed| formed.ring.document().feature_level.has_10())
+}
+
 impl Broker {
-    /// Fails while this node has no view of its peers, since messages would silently stay local.
+    /// Fails while this node serves no clients. Messages would silently stay local.
     pub fn check_serving(&self) -> Result<(), BrokerError> {
-        let serves = |view: &Arc<ClusterView>| {
-            view.formed.is_some() && (view.not_serving_reason.is_none() || view.left)
-        };
-        self.views.peek(serves).then_some(()).ok_or(BrokerError::NotServing)
+        let reason = self.views.peek(|view| match (&view.formed, &view.not_serving_reason) {
+            (None, _) => Some("this node is not part of a cluster yet".to_string()),
+            (Some(_), reason) => reason.as_ref().filter(|_| !view.left).cloned(),
+        });
+        reason.map_or(Ok(()), |reason| Err(BrokerError::NotServing(reason)))
+    }
+
+    /// Lets a command that `arrived` at a starting node wait for it. Redis serves Pub/Sub while it
+    /// loads, so its clients subscribe as soon as they have reconnected.
+    pub async fn wait_until_serving(&self, arrived: Instant) -> Result<(), BrokerError> {
+        if self.check_serving().is_ok() {
+            return Ok(());
+        }
+        let serving = self.views.wait_until(|| self.check_serving().is_ok());
+        let _ = Box::pin(timeout_at(arrived + START_WAIT, serving)).await;
+        self.check_serving()
     }
 
     /// Delivers a message locally and queues it for peers. Messages arrive in the order of these
@@ -131,25 +156,31 @@ impl Broker {
         let (view, now, stats) = (self.views.load(), Instant::now(), &self.hub.stats);
         let mut peers = self.hub.peers();
         peers.retain(|node, peer| {
-            peer.is_sending || peer.has_announced(now) || view.members.contains_key(node)
+            peer.is_sending
+                || peer.has_announced(now)
+                || view.members.contains_key(node)
+                || is_listed(&view, *node)
         });
         for node in other_members(&view) {
             peers.entry(node).or_default();
         }
+        let is_reachable = |node, peer: &PubSubPeer| is_up(&view, node) || peer.has_announced(now);
         let mut targets = Vec::new();
-        for (&node, peer) in &*peers {
-            if (is_up(&view, node) || peer.has_announced(now)) && peer.may_want(message, now) {
-                if peer.is_full() && !peer.is_silent(now) {
-                    return Err(BrokerError::Full);
-                }
-                targets.push(node);
+        for (&node, peer) in peers.iter().filter(|(_, peer)| peer.may_want(message, now)) {
+            if is_reachable(node, peer) && peer.is_full() && !peer.is_silent(now) {
+                return Err(BrokerError::Full);
             }
+            targets.push(node);
         }
         let mut remote = Vec::new();
         for node in targets {
             let peer = peers.entry(node).or_default();
-            if peer.is_full() {
+            if !is_reachable(node, peer) {
+                self.hub.record_loss(peer);
+                continue;
+            } else if peer.is_full() {
                 stats.lost.fetch_add(peer.mirror.matches(&message.channel).into(), Relaxed);
+                self.hub.record_loss(peer);
                 continue;
             }
             let (receipt, count) = (!peer.is_silent(now)).then(oneshot::channel).unzip();
@@ -188,13 +219,23 @@ impl Broker {
             let mut counts = Vec::new();
             if is_current && !batch.is_empty() {
                 let messages = batch.iter().map(|outgoing| outgoing.message.clone()).collect();
-                let request =
-                    PubSubRequest::Deliver { sequence: self.hub.next_sequence(), messages };
+                let sequence = self.hub.next_sequence();
+                let request = match self.views.peek(|view| reports_losses(view)) {
+                    true => {
+                        let report = self.hub.report_for(node);
+                        PubSubRequest::DeliverAfter { report, sequence, messages }
+                    }
+                    false => PubSubRequest::Deliver { sequence, messages },
+                };
                 if let Some(PubSubReply::Delivered(delivered)) =
                     self.call(node, request, BATCH_TIMEOUT).await
                 {
                     counts = delivered;
                 }
+            }
+            // A stale mirror does not show which messages the peer wanted.
+            if !is_current || counts.len() < batch.len() {
+                self.with_peer(node, |peer| self.hub.record_loss(peer));
             }
             self.hub.stats.forwarded.fetch_add(counts.len() as u64, Relaxed);
             self.hub.stats.lost.fetch_add(batch.len().saturating_sub(counts.len()) as u64, Relaxed);
@@ -227,7 +268,7 @@ impl Broker {
         }
     }
 
-    async fn call(
+    pub(super) async fn call(
         &self,
         node: NodeId,
         request: PubSubRequest,
@@ -250,13 +291,15 @@ impl Broker {
         }
     }
 
-    /// Sends a request to all peers concurrently, even those marked down, which may be back.
-    /// Unresponsive peers are not awaited, but are still called so that their recovery is noticed.
-    async fn broadcast(&self, request: &PubSubRequest) -> Vec<PubSubReply> {
+    /// Calls all peers concurrently, even those marked down, which may be back. Unresponsive peers
+    /// are not awaited, but are still called so that their recovery is noticed.
+    async fn broadcast<T: 'static, F: Future<Output = Option<T>> + 'static>(
+        &self,
+        call: impl Fn(Self, NodeId) -> F,
+    ) -> Vec<T> {
         let (view, now, mut calls) = (self.views.load(), Instant::now(), Vec::new());
         for node in other_members(&view) {
-            let (broker, request) = (self.clone(), request.clone());
-            let call = async move { broker.call(node, request, CLIENT_WAIT_TIMEOUT).await };
+            let call = call(self.clone(), node);
             match view.rank(node) > 0 && self.with_peer(node, |peer| peer.is_silent(now)) {
                 true => drop(tokio::task::spawn_local(call)),
                 false => calls.push(call),
@@ -265,15 +308,36 @@ impl Broker {
         join_all(calls).await.into_iter().flatten().collect()
     }
 
-    /// Makes the peers refetch this node's topics. On return, all peers that are up forward
-    /// messages for every existing subscription.
+    /// Makes the peers refetch this node's topics. On return, all peers forward messages for every
+    /// existing subscription, or count them as lost.
     pub async fn announce(&self) {
         let version = self.hub.registry().version.number;
         if self.hub.announced.load(Relaxed) < version {
             self.discover_members().await;
-            self.broadcast(&PubSubRequest::Invalidate).await;
+            let (view, started) = (self.views.load(), Instant::now());
+            let reached = self.broadcast(Self::invalidate).await;
+            // The mirrors of the other peers must expire. One may be from this node's last boot.
+            let fetched_at = |node| self.with_peer(node, |peer| peer.fetched_at);
+            let others = other_members(&view).filter(|node| !reached.contains(node));
+            let fetched = others.map(|node| fetched_at(node).unwrap_or(self.hub.started)).max();
+            let expiry = fetched.map(|at| at.min(started) + MIRROR_TTL);
+            if let Some(expiry) = expiry.filter(|expiry| *expiry > Instant::now()) {
+                sleep_until(expiry).await;
+            }
             self.hub.announced.fetch_max(version, Relaxed);
         }
+    }
+
+    /// Returns `node` if it has invalidated its mirror. Its report comes along, so that earlier losses
+    /// do not disconnect the new subscriber.
+    async fn invalidate(self, node: NodeId) -> Option<NodeId> {
+        let is_reached = match self.views.peek(|view| reports_losses(view)) {
+            true => self.check(node, true, CLIENT_WAIT_TIMEOUT).await,
+            false => {
+                self.call(node, PubSubRequest::Invalidate, CLIENT_WAIT_TIMEOUT).await.is_some()
+            }
+        };
+        is_reached.then_some(node)
     }
 
     /// Shortly after startup, waits for gossip to provide the addresses of all members.
@@ -305,7 +369,11 @@ impl Broker {
     /// `databases`, a bit mask.
     pub async fn count(&self, selector: TopicSelector, databases: u16) -> BTreeMap<Bytes, u64> {
         let request = PubSubRequest::Count { selector, databases };
-        let mut replies = self.broadcast(&request).await;
+        let call = |broker: Self, node| {
+            let request = request.clone();
+            async move { broker.call(node, request, CLIENT_WAIT_TIMEOUT).await }
+        };
+        let mut replies = self.broadcast(call).await;
         replies.push(self.hub.serve(self.views.load().me, request).await);
         let mut sums = BTreeMap::new();
         for reply in replies {

@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{
+    AtomicU64,
+    Ordering::{Relaxed, SeqCst},
+};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -10,11 +13,14 @@ use kvasir_core::id::NodeId;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use super::continuity::Continuity;
 use super::mailbox::{MailboxLimits, SharedMessage};
 use super::mirror::Mirror;
 use super::registry::{Registry, Subscriptions, TopicScan};
 use super::stats::PubSubStats;
-use crate::peer::pubsub::{Message, PubSubReply, PubSubRequest, Topic, TopicSelector, Version};
+use crate::peer::pubsub::{
+    LossReport, Message, PubSubReply, PubSubRequest, Topic, TopicSelector, Version,
+};
 use crate::time_slice::{pause, timed};
 
 /// A message queued for a peer.
@@ -37,6 +43,12 @@ pub(super) struct PubSubPeer {
     pub announced_at: Option<Instant>,
     /// When the last successful request was sent.
     pub reached_at: Option<Instant>,
+    /// When the peer last fetched this node's topics.
+    pub fetched_at: Option<Instant>,
+    /// Whether messages from the peer may have been lost.
+    pub continuity: Continuity,
+    /// Rises whenever a message for the peer may have been lost.
+    last_loss: u64,
     /// The sequence number of the last batch from the peer.
     received: Version,
 }
@@ -51,12 +63,14 @@ pub struct Hub {
     counter: AtomicU64,
     /// The last version of this node's topics that was announced. No peer caches an older one.
     pub(super) announced: AtomicU64,
+    /// The number of workers whose clients can publish.
+    pub(super) open_ports: AtomicU64,
     pub stats: Arc<PubSubStats>,
 }
 
 impl Hub {
     pub fn new(boot_nonce: u64, limits: MailboxLimits, stats: Arc<PubSubStats>) -> Self {
-        let (peers, counter, announced) = Default::default();
+        let (peers, counter, announced, open_ports) = Default::default();
         Self {
             registry: Mutex::new(Registry::new(boot_nonce)),
             peers,
@@ -65,6 +79,7 @@ impl Hub {
             started: Instant::now(),
             counter,
             announced,
+            open_ports,
             stats,
         }
     }
@@ -79,6 +94,40 @@ impl Hub {
 
     pub(super) fn next_sequence(&self) -> Version {
         Version { boot_nonce: self.boot_nonce, number: self.counter.fetch_add(1, Relaxed) + 1 }
+    }
+
+    /// Notes that a message may not reach the peer's subscribers.
+    pub(super) fn record_loss(&self, peer: &mut PubSubPeer) {
+        peer.last_loss = self.next_sequence().number;
+    }
+
+    pub(super) fn report_for(&self, node: NodeId) -> LossReport {
+        // Read first, because a port records its losses before it closes.
+        let is_final = self.open_ports.load(SeqCst) == 0;
+        let last_loss = self.peers().get(&node).map_or(0, |peer| peer.last_loss);
+        LossReport { boot_nonce: self.boot_nonce, last_loss, is_final }
+    }
+
+    /// Disconnects all subscribers if `is_lost` finds that they may have missed messages of `node`.
+    pub(super) fn judge(&self, node: NodeId, is_lost: impl FnOnce(&mut Continuity) -> bool) {
+        // Hold the lock until they are closed, so that no worker delivers a later message first.
+        let mut peers = self.peers();
+        if is_lost(&mut peers.entry(node).or_default().continuity) {
+            let registry = self.registry();
+            let subscriptions = registry.topics.values().flat_map(Subscriptions::values);
+            let count = subscriptions.filter(|it| it.mailbox.interrupt()).count() as u64;
+            if count > 0 {
+                self.stats.interrupted.fetch_add(count, Relaxed);
+                tracing::warn!(peer = %node, count, "disconnected subscribers that may have missed messages");
+            }
+        }
+    }
+
+    fn invalidate(&self, from: NodeId) {
+        let mut peers = self.peers();
+        let peer = peers.entry(from).or_default();
+        peer.mirror.invalidate();
+        (peer.announced_at, peer.silent_since) = (Some(Instant::now()), None);
     }
 
     /// Changes subscriptions and updates the topic gauges.
@@ -194,13 +243,26 @@ impl Hub {
     pub async fn serve(&self, from: NodeId, request: PubSubRequest) -> PubSubReply {
         match request {
             PubSubRequest::Invalidate => {
-                let mut peers = self.peers();
-                let peer = peers.entry(from).or_default();
-                peer.mirror.invalidate();
-                (peer.announced_at, peer.silent_since) = (Some(Instant::now()), None);
+                self.invalidate(from);
                 PubSubReply::Invalidated
             }
+            PubSubRequest::Check { invalidate } => {
+                if invalidate {
+                    self.invalidate(from);
+                }
+                PubSubReply::Checked(self.report_for(from))
+            }
+            PubSubRequest::Farewell(report) => {
+                self.judge(from, |continuity| continuity.on_report(report));
+                PubSubReply::Delivered(Vec::new())
+            }
+            PubSubRequest::DeliverAfter { report, sequence, messages } => {
+                self.judge(from, |continuity| continuity.on_report(report));
+                let counts = timed(pin!(self.deliver_batch(from, sequence, &messages))).await;
+                PubSubReply::Delivered(counts)
+            }
             PubSubRequest::Topics(known) => {
+                self.peers().entry(from).or_default().fetched_at = Some(Instant::now());
                 PubSubReply::Topics(self.registry().changes_since(known))
             }
             PubSubRequest::Deliver { sequence, messages } => {

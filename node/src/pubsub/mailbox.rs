@@ -1,5 +1,6 @@
-//! The message queue of one subscriber, to which any worker may add. A subscriber that falls behind
-//! loses its whole queue and is disconnected, so that it never continues after a gap.
+//! The message queue of one subscriber, to which any worker may add. A subscriber that falls behind,
+//! or may have missed a message, loses its whole queue and is disconnected, so that it never
+//! continues after a gap.
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU16, Ordering::Relaxed};
@@ -69,7 +70,9 @@ impl Drop for Delivery {
 struct State {
     queue: VecDeque<Delivery>,
     bytes: u64,
-    overflowed: bool,
+    is_closed: bool,
+    /// Whether the client has been promised messages.
+    is_confirmed: bool,
     waker: Option<Waker>,
 }
 
@@ -94,7 +97,7 @@ impl Mailbox {
     ) -> bool {
         let (mut state, stats) = (self.lock(), &shared.stats);
         let readable = self.readable.load(Relaxed).checked_shr(shared.message.database.into());
-        if state.overflowed || readable.unwrap_or(0) & 1 == 0 {
+        if state.is_closed || readable.unwrap_or(0) & 1 == 0 {
             return false;
         }
         let share = match stats.waiting_bytes.load(Relaxed) > limits.node {
@@ -104,7 +107,7 @@ impl Mailbox {
         let bytes = state.bytes + bytes(&shared.message);
         if !state.queue.is_empty() && bytes > limits.subscriber.min(share) {
             stats.disconnected.fetch_add(1, Relaxed);
-            (state.queue, state.overflowed) = (VecDeque::new(), true);
+            (state.queue, state.is_closed) = (VecDeque::new(), true);
         } else {
             stats.waiting_bytes.fetch_add(OVERHEAD_BYTES, Relaxed);
             state.queue.push_back(Delivery { pattern: pattern.cloned(), shared: shared.clone() });
@@ -113,7 +116,29 @@ impl Mailbox {
         if let Some(waker) = state.waker.take() {
             waker.wake();
         }
-        !state.overflowed
+        !state.is_closed
+    }
+
+    pub fn confirm(&self) {
+        self.lock().is_confirmed = true;
+    }
+
+    /// Closes the mailbox because of a gap, and returns whether this call did so. A gap before the
+    /// confirmation and before the first message is none for the client.
+    pub fn interrupt(&self) -> bool {
+        let mut state = self.lock();
+        if state.is_closed || (!state.is_confirmed && state.queue.is_empty()) {
+            return false;
+        }
+        (state.queue, state.is_closed) = (VecDeque::new(), true);
+        if let Some(waker) = state.waker.take() {
+            waker.wake();
+        }
+        true
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.lock().is_closed
     }
 
     pub fn pop(&self) -> Option<Delivery> {
@@ -126,11 +151,11 @@ impl Mailbox {
         Some(delivery)
     }
 
-    /// Ready with `false` after an overflow, or with `true` if `wants_message` and one is queued.
+    /// Ready with `false` once it is closed, or with `true` if `wants_message` and one is queued.
     pub fn poll(&self, cx: &Context<'_>, wants_message: bool) -> Poll<bool> {
         let mut state = self.lock();
-        if state.overflowed || (wants_message && !state.queue.is_empty()) {
-            return Poll::Ready(!state.overflowed);
+        if state.is_closed || (wants_message && !state.queue.is_empty()) {
+            return Poll::Ready(!state.is_closed);
         }
         state.waker = Some(cx.waker().clone());
         Poll::Pending

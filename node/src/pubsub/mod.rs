@@ -9,8 +9,14 @@
 //! Pub/Sub traffic. It is valid for one second. Before a node confirms a subscription, it makes all
 //! reachable peers invalidate their mirrors of its topics, so that the subscriber receives every
 //! message published after the confirmation.
+//!
+//! A subscriber never continues after a message that it missed. A node that skips a peer or drops
+//! its messages says so with its next batch, and when the peer asks (`checks`). That peer then
+//! disconnects its subscribers, as it does if it gets no answer (`continuity`).
 
 mod broker;
+mod checks;
+mod continuity;
 mod hub;
 mod mailbox;
 mod mirror;

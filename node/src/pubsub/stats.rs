@@ -19,4 +19,6 @@ pub struct PubSubStats {
     pub lost: AtomicU64,
     /// Subscribers that fell too far behind.
     pub disconnected: AtomicU64,
+    /// Subscribers that may have missed messages from another node.
+    pub interrupted: AtomicU64,
 }

@@ -58,11 +58,21 @@ impl Subscriber {
         }
     }
 
+    /// From now on, the subscriber is closed if it may have missed a message.
+    pub fn confirm(&self) {
+        self.mailbox.confirm();
+    }
+
+    /// Whether it has missed messages, so that its connection must end.
+    pub fn is_closed(&self) -> bool {
+        self.mailbox.is_closed()
+    }
+
     pub fn next_message(&self) -> Option<Delivery> {
         self.mailbox.pop()
     }
 
-    /// Ready with `true` if `wants_message` and one is queued, or with `false` after an overflow.
+    /// Ready with `true` if `wants_message` and one is queued, or with `false` once it is closed.
     pub fn poll(&self, cx: &Context<'_>, wants_message: bool) -> Poll<bool> {
         self.mailbox.poll(cx, wants_message)
     }

@@ -33,6 +33,7 @@ use super::cached::OldRecord;
 use super::error::LocalError;
 use super::hint_usage::{HintRange, HintUsage};
 use super::local::{Replica, engine_durability, merge_into};
+use super::unhinted::UnhintedWrites;
 use super::write_intent::{LocalWrite, WriteIntent, apply_intent};
 use crate::planted::{Bug, is_planted};
 
@@ -126,6 +127,7 @@ pub struct HintStore {
     store: Arc<Store>,
     owned: Arc<Replica>,
     usage: Arc<HintUsage>,
+    unhinted: Arc<UnhintedWrites>,
 }
 
 impl HintStore {
@@ -133,7 +135,7 @@ impl HintStore {
     /// [`Self::load_usage`] completes.
     pub fn new(store: Arc<Store>, owned: Arc<Replica>, fallbacks: ByteCap, hints: ByteCap) -> Self {
         let usage = HintUsage::new(fallbacks, hints, owned.generation().clone());
-        Self { store, owned, usage: Arc::new(usage) }
+        Self { store, owned, usage: Arc::new(usage), unhinted: Arc::default() }
     }
 
     pub fn store(&self) -> &Arc<Store> {
@@ -142,6 +144,10 @@ impl HintStore {
 
     pub fn usage(&self) -> &Arc<HintUsage> {
         &self.usage
+    }
+
+    pub fn unhinted(&self) -> &UnhintedWrites {
+        &self.unhinted
     }
 
     /// Counts the entries left by an earlier boot. On error nothing is counted, so a retry is safe.
@@ -259,6 +265,8 @@ impl HintStore {
     /// Records that an owner missed a write to a key that this node also owns. At the size limit
     /// the hint is dropped and counted. The write is not awaited, so a crash may lose it.
     pub fn add_hint(&self, target: NodeId, owned_key: &TableKey) {
+        // A store that refuses writes never runs the closure below.
+        let pending = self.unhinted.expect_hint(target);
         if !self.usage.is_loaded() {
             self.usage.record_overflow();
             return;
@@ -278,7 +286,10 @@ impl HintStore {
                 before,
                 entry_size(&hint_key, bytes.len()),
             ) {
-                true => (Change::Put(bytes), ()),
+                true => {
+                    pending.mark_stored();
+                    (Change::Put(bytes), ())
+                }
                 false => (Change::Keep, ()),
             }
         });

@@ -32,6 +32,7 @@ pub mod scan;
 mod shared_slots;
 mod sweep;
 pub mod transfer;
+pub mod unhinted;
 mod usage;
 mod usage_report;
 pub mod view;
@@ -53,6 +54,7 @@ pub use moving::MoveTracker;
 pub use observer::Observers;
 pub use reclaim::ReclaimOwner;
 pub use sweep::{SWEEP_RETRY, sweep_pause};
+pub use unhinted::UnhintedWrites;
 pub use usage::UsageTracker;
 pub use view::{
     ClusterView, EntryGuard, EntryMismatch, FormedCluster, MemberInfo, ReplicaRole, SharedView,

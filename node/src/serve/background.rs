@@ -12,6 +12,7 @@ use crate::background::{
     AntiEntropy, HintedHandoff, PartitionStreamer, ReclaimTask, TreeScrub, notify, purge, recount,
 };
 use crate::coordinator;
+use crate::pubsub::Broker;
 use crate::shared::NodeContext;
 use crate::small_files::SmallFiles;
 use crate::world::World;
@@ -33,6 +34,14 @@ fn transfer_task(
         files: SmallFiles::new(world.disk.clone(), world.maintenance.clone(), dir),
         last_save: Cell::new(None),
         client_load: Rc::new(move || requests.key_latency_totals()),
+    }
+}
+
+pub(super) fn broker(shared: &NodeContext, coordinator: &coordinator::Worker) -> Broker {
+    Broker {
+        hub: shared.pubsub.clone(),
+        views: shared.views.clone(),
+        peers: coordinator.peers.clone(),
     }
 }
 
@@ -106,6 +115,7 @@ pub(super) fn start(
     tasks.push(tokio::task::spawn_local(reclaim.run()));
     let (watches, views) = (shared.watches.clone(), shared.views.clone());
     tasks.push(tokio::task::spawn_local(notify::run(watches, views, coordinator.peers.clone())));
+    tasks.push(tokio::task::spawn_local(broker(shared, coordinator).check_peers()));
     tasks.push(tokio::task::spawn_local(end_watches(shared.clone())));
     tasks.push(tokio::task::spawn_local(purge::run(shared.replica.clone())));
     tasks

@@ -11,7 +11,6 @@ use std::time::Duration;
 use kvasir_core::gossip::{Addresses, Gossip, GossipConfig, Labels, LocalNode};
 use kvasir_core::hinted_handoff::{ByteCap, ByteRateLimiter};
 use kvasir_core::id::NodeId;
-use kvasir_core::merkle::ExchangeSchedule;
 use kvasir_core::ring::{FeatureLevel, Handovers, LevelSupport};
 use kvasir_core::version::DotAllocator;
 use kvasir_storage::meta::TEMPORARY_SUFFIX;
@@ -139,7 +138,7 @@ pub fn open(
     let (tenures, handovers) = (identity::load_tenures(&files)?, identity::load_handovers(&files)?);
     let (dots, nonce) = (dot_allocator(rng.next_u64(), identity.node), rng.next_u64());
     let (control, inbox) = ControlHandle::new();
-    let repairs = Arc::new(AntiEntropyState::new(repair_schedule(&config), merkle.clone()));
+    let repairs = Arc::new(AntiEntropyState::new(repair.interval.as_millis(), merkle.clone()));
     let replica = Replica::new((store, merkle), dots, world.clock.clone()).with_usage(usage);
     let replica = Arc::new(configure_replica(replica, &config));
     replica.generation().restore(generation);
@@ -201,13 +200,6 @@ fn open_hint_store(config: &Config, world: &World) -> Result<Arc<Store>, StartEr
 fn dot_allocator(tag: u64, node: NodeId) -> Arc<DotAllocator> {
     let fixed_tag = || node.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
     Arc::new(DotAllocator::new(if is_planted(Bug::SameTag) { fixed_tag() } else { tag }))
-}
-
-fn repair_schedule(config: &Config) -> ExchangeSchedule {
-    ExchangeSchedule::new(
-        config.repair.interval.as_millis(),
-        config.handoff.hints_max_age.as_millis(),
-    )
 }
 
 fn open_serial_state(
@@ -445,7 +437,7 @@ impl Worker {
         let pressure = Pressure::new(bounds::quotas(&config), late_max, shared.pressure.clone());
         let coordinator = Rc::new(new_coordinator(&shared, &world, lua.clone(), &pressure));
         let handler = Rc::new(peer_service(&shared, &coordinator));
-        let peers = coordinator.peers.clone();
+        let broker = background::broker(&shared, &coordinator);
         let mut tasks = background::start(&shared, &world, &coordinator);
         let suspensions = pressure.suspensions.clone();
         tasks.push(tokio::task::spawn_local(async move { suspensions.run().await }));
@@ -472,7 +464,9 @@ impl Worker {
         let report_load = migration.load_reporter();
         let redis = redis.map(|listener| {
             let access = shared.access.for_listener(ClientPort::Redis, &listener.address());
-            let port = redis_port(&shared, (&api, lua, peers), access, &listener.address());
+            let port =
+                redis_port(&shared, (&api, lua, broker.clone()), access, &listener.address());
+            broker.begin();
             let server = redis::server::Server::new(port, bounds::redis(&config));
             let listener = ListenerAdapter(listener);
             tokio::task::spawn_local(server.run(listener, migration.redis, drain.clone(), grace))
@@ -493,6 +487,7 @@ impl Worker {
         if let Some(serving) = redis {
             // The Redis server stops within its own grace period, which began at the same moment.
             let _ = serving.await;
+            broker.finish().await;
         }
         let deadline = Instant::now() + grace;
         coordinator.finish_pops(deadline).await;
@@ -528,16 +523,15 @@ fn inspector(shared: Arc<NodeContext>, peers: Rc<Peers>) -> Inspector {
 /// Builds a worker's Redis port. It shares the HTTP API's coordinator, settings and memory budget.
 fn redis_port(
     shared: &NodeContext,
-    (api, lua, peers): (&Api, Rc<LuaEngine>, Rc<Peers>),
+    (api, lua, pubsub): (&Api, Rc<LuaEngine>, Broker),
     access: Access,
     address: &str,
 ) -> RedisPort {
     let http = &shared.config.http;
     let (coordinator, buckets, gate, budget) = api.shared_parts();
     let replica = shared.replica.clone();
-    let views = shared.views.clone();
     RedisPort {
-        pubsub: Broker { hub: shared.pubsub.clone(), views, peers },
+        pubsub,
         batcher: CommandBatcher::new(coordinator.clone(), gate.clone(), shared.redis_stats.clone()),
         coordinator,
         gate,

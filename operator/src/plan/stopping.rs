@@ -2,7 +2,8 @@
 //! conditions. It applies the rules of `kvasir status --wait` to every member, and adds what only
 //! Kubernetes knows: whether a stopped pod would get its Kubernetes node back.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use kvasir_admin_api::{NodeStatus, PartitionHealth, StopObstacle};
 use kvasir_core::id::NodeId;
@@ -30,6 +31,9 @@ const MOVING: &str = "Moving";
 const CATCHING_UP: &str = "CatchingUp";
 const SPREADING: &str = "Spreading";
 
+/// A write that an owner has not answered for this long counts as missed.
+const WRITE_IN_FLIGHT_MAX: Duration = Duration::from_secs(2);
+
 fn because(reason: &'static str, message: String) -> Obstacle {
     Obstacle { reason, message }
 }
@@ -47,10 +51,11 @@ pub fn obstacle(
         return Some(because(MEMBER_DOWN, message));
     }
     let members = || view.own.iter().filter(|(id, _)| view.member(**id).is_some());
-    let reported = members().filter_map(|(id, response)| {
-        let repair = response.pod.node_response()?.repair.as_ref();
-        response.status.stop_obstacle().or_else(|| repair?.stop_obstacle(*id))
-    });
+    let repairs = BTreeMap::from_iter(members().filter_map(|(id, response)| {
+        Some((*id, response.pod.node_response()?.repair.as_deref()?))
+    }));
+    let reported = members().filter_map(|(_, response)| response.status.stop_obstacle());
+    let reported = reported.chain(StopObstacle::from_repairs(&repairs, WRITE_IN_FLIGHT_MAX));
     let reported = reported.chain((!view.is_settled()).then_some(StopObstacle::Spreading));
     if let Some(obstacle) = reported.min().map(|reported| explain(view, &reported))
         && !(obstacle.reason == DISK_FULL && is_planted(Bug::IgnoreFullDisks))
@@ -92,7 +97,8 @@ fn explain(view: &ClusterView, reported: &StopObstacle) -> Obstacle {
             );
             return because(DISK_FULL, message);
         }
-        (StopObstacle::Unsafe { .. } | StopObstacle::HandoffFailed { .. }, _) => AT_RISK,
+        (StopObstacle::Unsafe { .. } | StopObstacle::HandoffFailed { .. }, _)
+        | (StopObstacle::Unrepairable { .. }, _) => AT_RISK,
         (StopObstacle::Moving(_), _) => MOVING,
         (StopObstacle::Spreading, _) => SPREADING,
         _ => CATCHING_UP,

@@ -1,6 +1,6 @@
 //! Scenarios in which something is already wrong, and the operator must not make it worse.
 
-use kvasir_admin_api::HandoffLoad;
+use kvasir_admin_api::{HandoffLoad, PriorityPeer};
 use serde_json::{Value, json};
 
 use crate::api::failure::ApiError;
@@ -139,6 +139,25 @@ async fn hints_hold_rollouts_and_evictions_but_are_no_fault() {
     converge(&bench).await;
     assert!(bench.message("Progressing").contains("1,200 writes to hand off"));
     assert!(!bench.evict("demo-default-0") && bench.pod_uids() == before);
+}
+
+#[tokio::test]
+async fn replicas_that_await_a_comparison_hold_rollouts_and_evictions() {
+    let bench = TestBench::formed(|_| {}).await;
+    let (before, node) = (bench.pod_uids(), bench.world.nodes().id_in("demo-default-1").unwrap());
+    bench.world.nodes().compared_first.push(PriorityPeer {
+        node,
+        partitions: 7,
+        missed_writes: true,
+    });
+    bench.edit(|spec| spec["restartRevision"] = json!(1));
+    converge(&bench).await;
+    assert!(bench.message("Progressing").contains("(7 partitions to compare)"));
+    assert!(!bench.evict("demo-default-0") && bench.pod_uids() == before);
+    bench.world.nodes().compared_first.clear();
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+    assert!(bench.pod_uids() != before);
 }
 
 #[tokio::test]

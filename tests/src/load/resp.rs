@@ -30,6 +30,16 @@ pub enum Reply {
     Array(Vec<Reply>),
 }
 
+impl Reply {
+    /// Returns the last reply, or the `LOADING` error that has aborted its transaction.
+    pub fn last_of(mut replies: Vec<Self>) -> Option<Self> {
+        let is = |reply: &Self, code| matches!(reply, Self::Error(text) if text.starts_with(code));
+        let last = replies.pop()?;
+        let cause = replies.into_iter().find(|reply| is(reply, "LOADING"));
+        Some(cause.filter(|_| is(&last, "EXECABORT")).unwrap_or(last))
+    }
+}
+
 pub struct RedisClient {
     dial: Rc<dyn Dial>,
     timeout: Duration,

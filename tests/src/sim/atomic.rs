@@ -175,10 +175,14 @@ impl Client<'_> {
             .redis
             .send(&format!("n{}:6379", self.host), &commands)
             .await
-            .map(|mut replies| replies.pop().map(text))
+            .map(|replies| Reply::last_of(replies).map(text))
         {
             Err(SendError::NotSent(_)) => Outcome::Rejected,
-            Ok(Some(reply)) if reply.starts_with("-TRYAGAIN") || reply.starts_with("-MISCONF") => {
+            Ok(Some(reply))
+                if ["-TRYAGAIN", "-MISCONF", "-LOADING"]
+                    .iter()
+                    .any(|code| reply.starts_with(code)) =>
+            {
                 Outcome::Rejected
             }
             // Any other error is recorded as a reply, which the specification then rejects.

@@ -170,14 +170,14 @@ async fn wait_for_round(sim: &Sim, host: usize) -> Value {
     }
 }
 
-/// Returns three nodes, one of which missed writes to two buckets. No periodic comparison is due.
+/// Returns three nodes, one of which missed writes to two buckets. No comparison is due.
 async fn cluster_with_stale_node() -> Sim {
     let mut sim = Sim::new(8, 3, &["repair.interval=10h", "repair.tree_bits=16"]);
     sim.planted = Planted::default().with_anti_entropy_only();
     sim.form(3).await;
     sleep(Duration::from_secs(10)).await;
-    sim.isolate(2);
-    sleep(Duration::from_secs(20)).await;
+    // Gossip goes around one broken link. A node that was down would be compared on its return.
+    sim.network_faults.cut(0, 2);
     let client = sim.client(Duration::from_secs(30));
     for key in 0..KEYS {
         for bucket in ["b", "c"] {
@@ -279,8 +279,8 @@ fn shared_partitions(document: &Value, node_a: &str, node_b: &str) -> u64 {
     entries.iter().filter(owned).count() as u64
 }
 
-/// Returns five nodes with no periodic comparison due for an hour. The last node was isolated for
-/// longer than hints are kept, and missed writes.
+/// Returns five nodes with no periodic comparison due for an hour. The last node was isolated, and
+/// missed writes.
 async fn cluster_with_returned_node() -> Sim {
     let settings = ["repair.interval=1h", "repair.tree_bits=16", "handoff.hints_max_age=30s"];
     let mut sim = Sim::new(9, 5, &settings);

@@ -1,5 +1,6 @@
 //! Pub/Sub between nodes: delivery, ordering, and the effects of failures.
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -33,12 +34,18 @@ impl Subscriber {
 
     /// Collects payloads until none arrives for ten seconds.
     async fn payloads(&self) -> Vec<String> {
-        let mut payloads = Vec::new();
+        self.receive().await.0
+    }
+
+    /// Like [`Self::payloads`], and also returns whether the node closed the connection.
+    async fn receive(&self) -> (Vec<String>, bool) {
+        let (mut payloads, mut last) = (Vec::new(), Instant::now());
         while let Some(Reply::Array(words)) = self.0.next_push(&format!("n{}:6379", self.1)).await {
+            last = Instant::now();
             let Some(Reply::Bytes(payload)) = words.last() else { panic!("{words:?}") };
             payloads.push(String::from_utf8_lossy(payload).into_owned());
         }
-        payloads
+        (payloads, last.elapsed() < 10 * SECOND)
     }
 }
 
@@ -112,7 +119,6 @@ fn network_faults_neither_duplicate_nor_reorder_messages() {
     for seed in 0..4 {
         run(async {
             let sim = cluster(seed, 3).await;
-            let subscriber = Subscriber::new(&sim, 2, "SUBSCRIBE a").await;
             let (loss_permille, duplicate_permille, late_permille) = (10, 200, 20);
             sim.network_faults.set(NetworkConditions {
                 loss_permille,
@@ -136,17 +142,33 @@ fn network_faults_neither_duplicate_nor_reorder_messages() {
                     sleep(SECOND / 4).await;
                 }
             };
-            tokio::join!(publish(0), publish(1), publish(2));
-            let (payloads, mut last) = (subscriber.payloads().await, BTreeMap::new());
-            for (publisher, number) in payloads.iter().filter_map(|payload| payload.split_once(' '))
-            {
-                let number: Option<u32> = number.parse().ok();
-                assert!(
-                    last.insert(publisher, number).flatten() < number,
-                    "seed {seed}: {publisher} {number:?}"
-                );
+            let is_done = Cell::new(false);
+            let publishers = async {
+                tokio::join!(publish(0), publish(1), publish(2));
+                is_done.set(true);
+            };
+            let subscribers = async {
+                let mut connections = Vec::new();
+                while !is_done.get() {
+                    connections
+                        .push(Subscriber::new(&sim, 2, "SUBSCRIBE a").await.payloads().await);
+                }
+                connections
+            };
+            let ((), connections) = tokio::join!(publishers, subscribers);
+            let mut last = BTreeMap::new();
+            for (connection, payloads) in connections.iter().enumerate() {
+                for (publisher, number) in payloads.iter().filter_map(|it| it.split_once(' ')) {
+                    let number: u32 = number.parse().expect("a number");
+                    let follows = |(on, before): (usize, u32)| {
+                        number == before + 1 || (number > before && on != connection)
+                    };
+                    let before = last.insert(publisher, (connection, number));
+                    assert!(before.is_none_or(follows), "seed {seed}: {number} after {before:?}");
+                }
             }
-            assert!((1_500..=3_000).contains(&payloads.len()), "seed {seed}: {}", payloads.len());
+            let count = connections.concat().len();
+            assert!((1_500..=3_000).contains(&count), "seed {seed}: {count}");
         });
     }
 }
@@ -170,7 +192,7 @@ fn unreachable_node_delays_publishers_once_and_counts_losses() {
         assert_eq!(sim.metric(0, "kvasir_pubsub_lost_total").await, 100.0);
         sim.heal();
         sleep(30 * SECOND).await;
-        // The node closed its connections while it was cut off.
+        // The node closed its connections while it was cut off, and `near` could not hear it.
         let _far = Subscriber::new(&sim, 2, "SUBSCRIBE a").await;
         send_command(&client, 0, "PUBLISH a healed").await;
         sleep(SECOND).await;
@@ -227,5 +249,117 @@ fn pubsub_matches_among_many_long_remote_patterns() {
             let reply = send_command(&client, host, &format!("PUBLISH {long}{end} hello")).await;
             assert_eq!(reply, Reply::Number(count), "{host} {end}");
         }
+    });
+}
+
+fn cut_link(sim: &Sim, a: usize, b: usize) {
+    sim.network_faults.cut(a, b);
+    sim.network_faults.cut(b, a);
+}
+
+async fn publish(sim: &Sim, payload: &str) {
+    let reply =
+        send_command(&sim.redis_client(10 * SECOND), 1, &format!("PUBLISH a {payload}")).await;
+    assert!(matches!(reply, Reply::Number(_)), "{reply:?}");
+}
+
+/// Returns a cluster with a subscriber on host 0, which has been sent `first` through host 1.
+async fn subscribed_cluster() -> (Sim, Subscriber) {
+    let sim = cluster(6, 3).await;
+    let subscriber = Subscriber::new(&sim, 0, "SUBSCRIBE a").await;
+    publish(&sim, "first").await;
+    (sim, subscriber)
+}
+
+async fn assert_closed_after_first(subscriber: &Subscriber) {
+    assert_eq!(subscriber.receive().await, (vec!["first".to_string()], true));
+}
+
+#[test]
+fn subscriber_is_disconnected_before_the_message_after_a_lost_one() {
+    run(async {
+        let (sim, subscriber) = subscribed_cluster().await;
+        // The checks are small enough to pass.
+        sim.network_faults.limit_frame_size(1, 0, 2_000);
+        publish(&sim, &"x".repeat(4_000)).await;
+        publish(&sim, "next").await;
+        assert_closed_after_first(&subscriber).await;
+        assert_eq!(sim.metric(0, "kvasir_pubsub_interrupted_total").await, 1.0);
+        let subscriber = Subscriber::new(&sim, 0, "SUBSCRIBE a").await;
+        publish(&sim, "again").await;
+        assert_eq!(subscriber.receive().await, (vec!["again".to_string()], false));
+    });
+}
+
+#[test]
+fn subscriber_is_disconnected_if_the_last_message_is_lost() {
+    run(async {
+        let (sim, subscriber) = subscribed_cluster().await;
+        sim.network_faults.limit_frame_size(1, 0, 2_000);
+        publish(&sim, &"x".repeat(4_000)).await;
+        assert_closed_after_first(&subscriber).await;
+    });
+}
+
+#[test]
+fn subscriber_is_disconnected_if_a_publishing_node_dies_with_its_message() {
+    for restarts in [false, true] {
+        run(async {
+            let (mut sim, subscriber) = subscribed_cluster().await;
+            cut_link(&sim, 0, 1);
+            publish(&sim, "lost").await;
+            sim.crash(1, Crash::Process).await;
+            sim.heal();
+            if restarts {
+                sim.start(1);
+            }
+            assert_closed_after_first(&subscriber).await;
+            let subscriber = Subscriber::new(&sim, 0, "SUBSCRIBE a").await;
+            sleep(90 * SECOND).await;
+            assert_eq!(subscriber.receive().await, (Vec::new(), false), "only once");
+        });
+    }
+}
+
+#[test]
+fn subscribers_are_disconnected_for_as_long_as_a_publishing_node_is_unreachable() {
+    run(async {
+        let (sim, subscriber) = subscribed_cluster().await;
+        cut_link(&sim, 0, 1);
+        publish(&sim, "lost").await;
+        assert_closed_after_first(&subscriber).await;
+        let subscriber = Subscriber::new(&sim, 0, "SUBSCRIBE a").await;
+        publish(&sim, "lost").await;
+        sleep(70 * SECOND).await;
+        assert_eq!(subscriber.receive().await, (Vec::new(), true));
+    });
+}
+
+#[test]
+fn subscriber_is_disconnected_if_a_node_skipped_it_as_down() {
+    run(async {
+        let sim = cluster(7, 3).await;
+        sim.isolate(1);
+        sleep(30 * SECOND).await;
+        let subscriber = Subscriber::new(&sim, 0, "SUBSCRIBE a").await;
+        publish(&sim, "lost").await;
+        sim.heal();
+        assert_eq!(subscriber.receive().await, (Vec::new(), true));
+    });
+}
+
+#[test]
+fn orderly_restart_of_a_publishing_node_disconnects_no_subscriber() {
+    run(async {
+        let (mut sim, subscriber) = subscribed_cluster().await;
+        sim.drain(1);
+        sleep(SECOND).await;
+        sim.crash(1, Crash::Process).await;
+        sleep(20 * SECOND).await;
+        sim.start(1);
+        sim.wait_until_ready(1).await;
+        publish(&sim, "second").await;
+        let (payloads, is_closed) = subscriber.receive().await;
+        assert_eq!((payloads.join(" "), is_closed), ("first second".to_string(), false));
     });
 }

@@ -49,8 +49,8 @@ FORMED exit with 4.
 ST: first letter U up, N up but not serving data, S suspected, D down, ? unknown; second letter M
 member, - not a member. LOAD: bytes on disk. FOR: how long the node has been in that state.")]
 pub struct StatusArguments {
-    /// First wait until another node may be stopped: every member is ready and reports SAFE, hinted
-    /// handoff and the repair of dropped hints are finished, and no data is moving.
+    /// First wait until another node may be stopped: every member is ready and reports SAFE, has
+    /// the writes that it missed, and moves no data.
     /// Exits with 4 after DURATION [default: 10m]
     #[arg(long, value_name = "DURATION", num_args = 0..=1, default_missing_value = "10m", value_parser = crate::duration)]
     pub wait: Option<Duration>,

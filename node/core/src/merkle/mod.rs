@@ -38,9 +38,9 @@
 //!   unless both sides have the same version of the partition's owner list.
 //! - **Reads** compare single leaves too: if two owners' leaves match, the second need not look up
 //!   the record (`replica/merkle_leaves.rs`).
-//! - **Scheduling** (`schedule.rs`): first come nodes that were down for longer than hints last or
-//!   while hints were dropped, then repairs requested by `kvasir repair start` or a `repair`
-//!   operation, then all peers in turn.
+//! - **Scheduling** (`schedule.rs`): first come replicas that may lack writes for which there is no
+//!   hint, then repairs requested by `kvasir repair start` or a `repair` operation, then all peers
+//!   in turn.
 //! - **Pacing**: while clients are served, each step is followed by a pause of four times its
 //!   duration. The receiver of records requests pauses as in hinted handoff (`handoff.rate`).
 //!
@@ -80,7 +80,7 @@ pub use position::{BITS_MAX, BITS_MIN, Subtree, encode_sort_key};
 pub use range_state::range_state;
 pub use schedule::{
     ExchangeCause, ExchangeJob, ExchangeSchedule, ExchangeSummary, Neighbours, RepairRound,
-    RepairScope, ScheduleMetrics,
+    RepairScope, ScheduleMetrics, UrgentPeer,
 };
 pub use tree::{CHUNK_LEAVES, ChunkSnapshot, MerkleTree, RangeEdge, StaleSnapshot};
 

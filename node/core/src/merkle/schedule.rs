@@ -1,10 +1,14 @@
-//! Selects the peer for the next anti-entropy exchange. Peers that may have missed hints come
+//! Selects the peer for the next anti-entropy exchange. Peers with replicas in doubt come
 //! first, then requested *rounds* (one exchange with each peer, started by an administrator or an
 //! operation), then every peer once per interval.
 //!
 //! An exchange covers all partitions shared with one peer, so equal replicas cost one request per
 //! peer. The schedule remembers the last result for each *pair* of a local and a peer's replica, to
 //! report the age of the oldest comparison and the number of partitions known to differ.
+//!
+//! A pair is *in doubt* while one side may lack writes that no hint covers: when it is new, after
+//! an outage of the peer or a restart of any member, and after a hint was lost. Only a comparison
+//! that began later ends the doubt. Ordinary writes raise none, so it ends under load too.
 
 use super::exchange::{ExchangeStats, PartitionComparison};
 use crate::id::NodeId;
@@ -14,6 +18,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 /// A failed exchange is retried after this time, or after the interval if that is shorter.
 const RETRY_MS: u64 = 5_000;
+/// The first pause before a pair that is still in doubt is compared again. It doubles each time.
+const REST_MIN_MS: u64 = 250;
 const ROUNDS_MAX: usize = 16;
 const HISTORY_MAX: usize = 8;
 
@@ -26,8 +32,8 @@ pub struct Neighbours {
     pub shared: BTreeMap<NodeId, Vec<u32>>,
     /// The peers that are not considered down.
     pub up: BTreeSet<NodeId>,
-    /// The cumulative count of hints that this node dropped or let expire.
-    pub hints_lost: u64,
+    /// Identifies the current process of each member, whether it shares partitions or not.
+    pub processes: BTreeMap<NodeId, u64>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -54,7 +60,7 @@ pub struct ExchangeJob {
 /// The reason for an exchange, from most to least urgent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExchangeCause {
-    /// The peer was down for longer than hints last, or hints were lost in the meantime.
+    /// Replicas were in doubt.
     Returned,
     Requested,
     Periodic,
@@ -95,8 +101,26 @@ pub struct ScheduleMetrics {
     pub never_compared: u64,
     /// The age of the oldest comparison. A pair that was never compared counts from its creation.
     pub oldest_ms: u64,
-    /// Peers that have priority because they may have missed hints.
+    /// Peers that have priority because replicas are in doubt.
     pub urgent: u64,
+}
+
+/// A peer with replicas in doubt.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct UrgentPeer {
+    pub node: NodeId,
+    /// The number of partitions in doubt.
+    pub partitions: u32,
+    /// Whether it is known to have missed writes that no hint covers.
+    pub missed_writes: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Doubt {
+    None,
+    Raised,
+    /// A comparison has begun since it was last raised.
+    Comparing,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -104,6 +128,7 @@ struct ReplicaPair {
     since_ms: u64,
     compared_ms: Option<u64>,
     differs: bool,
+    doubt: Doubt,
 }
 
 #[derive(Debug, Default)]
@@ -112,12 +137,7 @@ struct PeerState {
     up: bool,
     tried_ms: Option<u64>,
     failed: bool,
-    /// When the peer went down, and `hints_covered` at that time.
-    down: Option<(u64, u64)>,
-    /// The count of lost hints before the last complete exchange. Hints may be lost before a peer
-    /// is seen as down.
-    hints_covered: u64,
-    urgent: bool,
+    missed_writes: bool,
     /// The least time between urgent exchanges, so that an overload does not repeat them nonstop.
     rest_ms: u64,
 }
@@ -125,8 +145,7 @@ struct PeerState {
 #[derive(Debug)]
 pub struct ExchangeSchedule {
     interval_ms: u64,
-    hint_window_ms: u64,
-    hints_lost: u64,
+    processes: BTreeMap<NodeId, u64>,
     k: u8,
     peers: BTreeMap<NodeId, PeerState>,
     round: Option<RepairRound>,
@@ -136,13 +155,11 @@ pub struct ExchangeSchedule {
 }
 
 impl ExchangeSchedule {
-    /// Visits each peer once per `interval_ms`. One that was down for `hint_window_ms` has
-    /// priority.
-    pub fn new(interval_ms: u64, hint_window_ms: u64) -> Self {
+    /// Visits each peer once per `interval_ms`.
+    pub fn new(interval_ms: u64) -> Self {
         Self {
             interval_ms,
-            hint_window_ms,
-            hints_lost: 0,
+            processes: BTreeMap::new(),
             k: 0,
             peers: BTreeMap::new(),
             round: None,
@@ -157,38 +174,41 @@ impl ExchangeSchedule {
             self.peers.values_mut().for_each(|peer| peer.pairs.clear());
             self.k = neighbours.k;
         }
-        // With no peer down, the lost hints were for a slow one, and it is not known which.
-        let is_up = |(node, peer): (_, &PeerState)| peer.up && neighbours.up.contains(node);
-        if neighbours.hints_lost > self.hints_lost && self.peers.iter().all(is_up) {
-            self.prioritize_all();
-        }
-        self.hints_lost = neighbours.hints_lost;
         self.peers.retain(|node, _| neighbours.shared.contains_key(node));
         for (node, partitions) in &neighbours.shared {
             let peer = self.peers.entry(*node).or_default();
             let shared: BTreeSet<u32> = partitions.iter().copied().collect();
             peer.pairs.retain(|index, _| shared.contains(index));
             for index in shared {
-                let new = ReplicaPair { since_ms: now_ms, compared_ms: None, differs: false };
-                peer.pairs.entry(index).or_insert(new);
+                peer.pairs.entry(index).or_insert(ReplicaPair {
+                    since_ms: now_ms,
+                    compared_ms: None,
+                    differs: false,
+                    doubt: Doubt::Raised,
+                });
             }
-            peer.up = neighbours.up.contains(node);
-            match peer.down {
-                None if !peer.up => peer.down = Some((now_ms, peer.hints_covered)),
-                Some((since, lost)) if peer.up => {
-                    let outlasted_hints = now_ms.saturating_sub(since) >= self.hint_window_ms;
-                    peer.urgent |= outlasted_hints || neighbours.hints_lost > lost;
-                    (peer.down, peer.rest_ms) = (None, 0);
-                }
-                _ => {}
+            let was_up = std::mem::replace(&mut peer.up, neighbours.up.contains(node));
+            if peer.up && !was_up {
+                peer.raise_doubt(0);
             }
+        }
+        // A process that ended may have left writes of any partition on only some of their owners.
+        if self.processes != neighbours.processes {
+            self.processes.clone_from(&neighbours.processes);
+            self.prioritize_all();
         }
     }
 
     /// Gives every peer priority, because writes may have been missed without a hint.
     pub fn prioritize_all(&mut self) {
-        for peer in self.peers.values_mut().filter(|peer| !peer.urgent) {
-            (peer.urgent, peer.rest_ms) = (true, RETRY_MS);
+        self.peers.values_mut().for_each(|peer| peer.raise_doubt(0));
+    }
+
+    /// Gives priority to a peer that has missed a write for which there is no hint.
+    pub fn record_missed_write(&mut self, node: NodeId) {
+        if let Some(peer) = self.peers.get_mut(&node) {
+            peer.raise_doubt(if peer.is_urgent() { peer.rest_ms } else { RETRY_MS });
+            peer.missed_writes = true;
         }
     }
 
@@ -236,13 +256,23 @@ impl ExchangeSchedule {
         self.round.as_ref()
     }
 
+    /// Returns the exchange to begin now. Record its result before calling this again.
     pub fn next(&mut self, now_ms: u64) -> Option<ExchangeJob> {
+        let job = self.select(now_ms)?;
+        let pairs = self.peers.get_mut(&job.peer)?.pairs.values_mut();
+        for pair in pairs.filter(|pair| pair.doubt == Doubt::Raised) {
+            pair.doubt = Doubt::Comparing;
+        }
+        Some(job)
+    }
+
+    fn select(&mut self, now_ms: u64) -> Option<ExchangeJob> {
         if self.paused {
             return None;
         }
-        let urgent =
-            self.peers.iter().find(|(_, peer)| peer.urgent && peer.is_due(now_ms, peer.rest_ms));
-        if let Some((node, peer)) = urgent {
+        let is_due = |peer: &PeerState| peer.is_urgent() && peer.has_rested(now_ms, peer.rest_ms);
+        let urgent = self.peers.iter().filter(|(_, peer)| is_due(peer));
+        if let Some((node, peer)) = urgent.min_by_key(|(_, peer)| peer.tried_ms) {
             return Some(self.job(
                 *node,
                 partitions_in_scope(peer, &RepairScope::default()),
@@ -322,9 +352,6 @@ impl ExchangeSchedule {
         let Some(peer) = self.peers.get_mut(&job.peer) else { return };
         peer.tried_ms = Some(now_ms);
         peer.failed = !completed;
-        if completed && job.bucket.is_none() {
-            (peer.urgent, peer.hints_covered) = (false, self.hints_lost);
-        }
         // Repairing one bucket does not prove that the whole partition is equal.
         for (index, compared) in compared.iter().filter(|_| job.bucket.is_none()) {
             let Some(pair) = peer.pairs.get_mut(index).filter(|_| job.k == self.k) else {
@@ -332,12 +359,17 @@ impl ExchangeSchedule {
             };
             match compared {
                 PartitionComparison::Equal => {
-                    (pair.compared_ms, pair.differs) = (Some(now_ms), false)
+                    (pair.compared_ms, pair.differs) = (Some(now_ms), false);
+                    if pair.doubt == Doubt::Comparing {
+                        pair.doubt = Doubt::None;
+                    }
                 }
-                PartitionComparison::Differs => pair.differs = true,
+                PartitionComparison::Differs => (pair.differs, pair.doubt) = (true, Doubt::Raised),
                 PartitionComparison::Unknown => {}
             }
         }
+        peer.missed_writes &= peer.is_urgent();
+        peer.rest_ms = (peer.rest_ms * 2).clamp(REST_MIN_MS, RETRY_MS);
     }
 
     /// Returns the recent exchanges, newest first.
@@ -345,10 +377,12 @@ impl ExchangeSchedule {
         self.history.iter().copied()
     }
 
-    /// Returns the peers that have priority, each with its number of shared partitions.
-    pub fn urgent_peers(&self) -> impl Iterator<Item = (NodeId, u32)> + '_ {
-        let urgent = self.peers.iter().filter(|(_, peer)| peer.urgent);
-        urgent.map(|(node, peer)| (*node, peer.pairs.len() as u32))
+    pub fn urgent_peers(&self) -> impl Iterator<Item = UrgentPeer> + '_ {
+        self.peers.iter().filter(|(_, peer)| peer.is_urgent()).map(|(node, peer)| UrgentPeer {
+            node: *node,
+            partitions: peer.pairs.values().filter(|pair| pair.doubt != Doubt::None).count() as u32,
+            missed_writes: peer.missed_writes,
+        })
     }
 
     /// Returns the age of each partition's oldest comparison, or of a pair that was never compared.
@@ -371,18 +405,26 @@ impl ExchangeSchedule {
             differing: differing.len() as u64,
             never_compared: pairs().filter(|(_, pair)| pair.compared_ms.is_none()).count() as u64,
             oldest_ms: oldest.map_or(0, |at| now_ms.saturating_sub(at)),
-            urgent: self.peers.values().filter(|peer| peer.urgent).count() as u64,
+            urgent: self.urgent_peers().count() as u64,
         }
     }
 }
 
 impl PeerState {
+    fn is_urgent(&self) -> bool {
+        self.pairs.values().any(|pair| pair.doubt != Doubt::None)
+    }
+
+    fn raise_doubt(&mut self, rest_ms: u64) {
+        self.pairs.values_mut().for_each(|pair| pair.doubt = Doubt::Raised);
+        self.rest_ms = rest_ms;
+    }
+
     fn is_due(&self, now_ms: u64, interval_ms: u64) -> bool {
-        let pause = match self.failed {
-            true if interval_ms == 0 => RETRY_MS,
-            true => RETRY_MS.min(interval_ms),
-            false => interval_ms,
-        };
+        self.has_rested(now_ms, if self.failed { RETRY_MS.min(interval_ms) } else { interval_ms })
+    }
+
+    fn has_rested(&self, now_ms: u64, pause: u64) -> bool {
         let due = self.tried_ms.is_none_or(|tried| now_ms.saturating_sub(tried) >= pause);
         self.up && due && !self.pairs.is_empty()
     }
@@ -395,153 +437,4 @@ fn partitions_in_scope(peer: &PeerState, scope: &RepairScope) -> Vec<u32> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::ring::fixtures::node;
-
-    fn neighbours_with(up: &[u8], hints_lost: u64) -> Neighbours {
-        let shared = BTreeMap::from([(node(1), vec![0, 1, 2]), (node(2), vec![2, 3])]);
-        Neighbours { k: 2, shared, up: up.iter().map(|n| node(*n)).collect(), hints_lost }
-    }
-
-    fn finish(
-        schedule: &mut ExchangeSchedule,
-        now_ms: u64,
-        job: &ExchangeJob,
-        result: PartitionComparison,
-    ) {
-        let compared: Vec<_> = job.partitions.iter().map(|index| (*index, result)).collect();
-        let (completed, stats) = (
-            result != PartitionComparison::Differs,
-            ExchangeStats { repaired: 1, ..ExchangeStats::default() },
-        );
-        schedule.record_result(now_ms, job, (&compared, completed), (stats, 100));
-    }
-
-    #[test]
-    fn schedule_visits_each_peer_and_retries_failures_early() {
-        let mut schedule = ExchangeSchedule::new(60_000, 1_000_000);
-        schedule.update(0, &neighbours_with(&[1, 2], 0));
-        let first = schedule.next(0).unwrap();
-        assert_eq!((first.peer, &first.partitions[..]), (node(1), &[0, 1, 2][..]));
-        assert_eq!(schedule.metrics(7).never_compared, 5);
-        finish(&mut schedule, 0, &first, PartitionComparison::Equal);
-        let second = schedule.next(1).unwrap();
-        assert_eq!(second.peer, node(2));
-        finish(&mut schedule, 1, &second, PartitionComparison::Differs);
-        assert_eq!(schedule.metrics(1).differing, 2);
-        assert_eq!(schedule.next(2), None);
-        assert_eq!(
-            schedule.next(5_001).map(|job| job.peer),
-            Some(node(2)),
-            "a failed exchange is retried early"
-        );
-        finish(&mut schedule, 5_001, &second, PartitionComparison::Equal);
-        assert_eq!(
-            schedule.metrics(8_000),
-            ScheduleMetrics { oldest_ms: 8_000, ..ScheduleMetrics::default() }
-        );
-        let ages: Vec<(u32, u64)> =
-            schedule.ages(8_000).into_iter().map(|(p, age)| (p.index, age)).collect();
-        assert_eq!(ages, [(0, 8_000), (1, 8_000), (2, 8_000), (3, 2_999)]);
-        assert_eq!(schedule.next(60_000).map(|job| job.peer), Some(node(1)));
-        schedule.update(60_000, &neighbours_with(&[2], 0));
-        assert_eq!(schedule.next(60_000), None, "down");
-        schedule.update(60_000, &Neighbours { k: 3, ..neighbours_with(&[1, 2], 0) });
-        assert_eq!(
-            schedule.metrics(60_000).never_compared,
-            5,
-            "a new partition count resets all comparisons"
-        );
-    }
-
-    #[test]
-    fn hints_lost_with_all_peers_up_prioritize_them_after_a_rest() {
-        let mut schedule = ExchangeSchedule::new(60_000, 10_000);
-        schedule.update(0, &neighbours_with(&[1, 2], 0));
-        while let Some(job) = schedule.next(0) {
-            finish(&mut schedule, 0, &job, PartitionComparison::Equal);
-        }
-        schedule.update(100, &neighbours_with(&[1, 2], 1));
-        assert_eq!((schedule.urgent_peers().count(), schedule.next(100)), (2, None));
-        assert!(schedule.next(RETRY_MS).is_some());
-    }
-
-    #[test]
-    fn schedule_prioritizes_peer_down_longer_than_hint_window() {
-        let mut schedule = ExchangeSchedule::new(60_000, 10_000);
-        schedule.update(0, &neighbours_with(&[1, 2], 0));
-        for at in [0, 1] {
-            let job = schedule.next(at).unwrap();
-            finish(&mut schedule, at, &job, PartitionComparison::Equal);
-        }
-        for (down_ms, lost, urgent) in [(9_999, 0, false), (10_000, 0, true), (5, 1, true)] {
-            schedule.update(100, &neighbours_with(&[1], 0));
-            schedule.update(100 + down_ms, &neighbours_with(&[1, 2], lost));
-            assert_eq!(schedule.metrics(0).urgent, u64::from(urgent), "{down_ms} {lost}");
-            let first: Vec<_> = schedule.urgent_peers().collect();
-            assert_eq!(first, if urgent { vec![(node(2), 2)] } else { vec![] });
-            let job = schedule.next(100 + down_ms);
-            assert_eq!(job.as_ref().map(|job| job.peer), urgent.then_some(node(2)));
-            if let Some(job) = job {
-                assert_eq!(job.partitions, [2, 3], "exactly the shared partitions");
-                finish(&mut schedule, 100 + down_ms, &job, PartitionComparison::Equal);
-                let past = schedule.history().next().unwrap();
-                assert_eq!((past.peer, past.cause), (node(2), ExchangeCause::Returned));
-                assert_eq!((past.partitions, past.equal, past.repaired), (2, 2, 1));
-            }
-        }
-        for at in 0..20 {
-            let job = schedule.job(node(1), vec![at], None, ExchangeCause::Periodic);
-            finish(&mut schedule, 0, &job, PartitionComparison::Equal);
-        }
-        assert_eq!(schedule.history().count(), HISTORY_MAX);
-    }
-
-    #[test]
-    fn schedule_prefers_returned_peer_to_requested_round() {
-        let mut schedule = ExchangeSchedule::new(60_000, 10_000);
-        schedule.update(0, &neighbours_with(&[1], 0));
-        assert!(schedule.request(RepairScope::default()));
-        schedule.update(20_000, &neighbours_with(&[1, 2], 0));
-        let job = schedule.next(20_000).unwrap();
-        assert_eq!((job.peer, job.cause), (node(2), ExchangeCause::Returned));
-        finish(&mut schedule, 20_000, &job, PartitionComparison::Equal);
-        assert_eq!(
-            schedule.round().unwrap().done,
-            0,
-            "an urgent exchange does not count towards the round"
-        );
-        let job = schedule.next(20_000).unwrap();
-        assert_eq!((job.peer, job.cause), (node(1), ExchangeCause::Requested));
-    }
-
-    #[test]
-    fn requested_round_covers_its_scope_and_finishes() {
-        let mut schedule = ExchangeSchedule::new(60_000, 10_000);
-        schedule.update(0, &neighbours_with(&[1, 2], 0));
-        let scope = RepairScope { partitions: Some([2].into()), ..RepairScope::default() };
-        assert!(schedule.request(scope.clone()));
-        assert!(schedule.request(RepairScope::default()), "waits");
-        let round = schedule.round().unwrap();
-        assert_eq!((round.total, round.finished), (2, false));
-        let first = schedule.next(0).unwrap();
-        assert_eq!((first.peer, &first.partitions[..]), (node(1), &[2][..]));
-        finish(&mut schedule, 0, &first, PartitionComparison::Equal);
-        schedule.update(1, &neighbours_with(&[1], 0));
-        assert_eq!(schedule.next(1).unwrap().partitions, [0, 1, 2], "the next round");
-        assert_eq!(schedule.round().unwrap().total, 5);
-        schedule.pause();
-        assert_eq!(schedule.next(1), None);
-        schedule.resume();
-        let job = schedule.next(1).unwrap();
-        finish(&mut schedule, 1, &job, PartitionComparison::Unknown);
-        assert_eq!(schedule.next(1), None);
-        let round = schedule.round().unwrap();
-        assert_eq!((round.finished, round.done, round.skipped, round.repaired), (true, 0, 5, 1));
-        for _ in 0..=ROUNDS_MAX {
-            assert!(schedule.request(scope.clone()));
-        }
-        assert!(!schedule.request(scope), "the queue is full");
-    }
-}
+mod tests;

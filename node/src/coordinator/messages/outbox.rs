@@ -29,6 +29,9 @@ const VALUE_MAX: usize = 64 << 10;
 pub(crate) trait Message: Sized + 'static {
     type Response: 'static;
 
+    /// Whether a node that does not answer may have missed a write.
+    const IS_WRITE: bool = false;
+
     /// Returns the wire form. The message's deadline is `early` before its frame's.
     fn operation(&self, early: Duration) -> Operation;
 
@@ -153,6 +156,7 @@ async fn exchange<M: Message>(worker: &Worker, node: NodeId, envelopes: Vec<Enve
     }));
     let mut alert = Some(earliest.min(sent + SLOW));
     let mut overdue = M::on_send(worker, node, earliest - sent).map(|delay| sent + delay);
+    let mut late = None;
     loop {
         let Some(wake) = alert.into_iter().chain(overdue).min() else { break call.await };
         if timeout_at(wake, &mut call).await.is_ok() {
@@ -165,8 +169,10 @@ async fn exchange<M: Message>(worker: &Worker, node: NodeId, envelopes: Vec<Enve
         if alert.take_if(|at| *at == wake).is_some() {
             waiting.borrow().iter().flatten().for_each(|envelope| envelope.responder.alert());
             worker.on_late_response(node, address, sent);
+            late = M::IS_WRITE.then(|| worker.hint_store.unhinted().track_late(node, sent));
         }
     }
+    drop(late);
     let elapsed = sent.elapsed();
     M::record_latency(worker, node, elapsed);
     if was_served.get() {

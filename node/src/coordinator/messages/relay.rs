@@ -47,6 +47,8 @@ struct RelayMessage {
 impl Message for RelayMessage {
     type Response = StoreAck;
 
+    const IS_WRITE: bool = true;
+
     fn operation(&self, _: Duration) -> Operation {
         Operation::Relay {
             delta: self.delta.wire.clone(),

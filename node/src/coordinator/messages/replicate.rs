@@ -42,6 +42,8 @@ struct ReplicateMessage {
 impl Message for ReplicateMessage {
     type Response = StoreAck;
 
+    const IS_WRITE: bool = true;
+
     fn operation(&self, _: Duration) -> Operation {
         match self.purpose {
             WritePurpose::Fallback => Operation::WriteFallback(self.delta.wire.clone()),
@@ -122,6 +124,8 @@ impl Worker {
         let missed = !reason.is_deliberate() || *reason == Refusal::DiskFull;
         if missed && plan.owns() && !is_anti_entropy_only() {
             self.hint_store.add_hint(node, &plan.key);
+        } else if matches!(reason, Refusal::Overloaded { .. }) {
+            self.hint_store.unhinted().record_missed(node);
         }
     }
 

@@ -415,7 +415,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             let message =
                 self.session.subscriber.as_ref().map(|subscriber| subscriber.poll(cx, may_push));
             if message == Some(Poll::Ready(false)) {
-                return Poll::Ready(Err("the subscriber fell behind (redis.subscriber_max_bytes)"));
+                return Poll::Ready(Err(
+                    "the subscriber missed messages, or exceeded redis.subscriber_max_bytes",
+                ));
             }
             // Poll I/O even if a message is ready. A connection that the current TLS settings
             // forbid is closed only on a read.

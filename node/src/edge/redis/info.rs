@@ -67,6 +67,7 @@ pub fn info(
     server_info: &ServerInfo,
     stats: &RedisStats,
     keyspace: String,
+    is_loading: bool,
     requested: &[Bytes],
 ) -> RedisReply {
     let [connections, blocked] = [&stats.connections, &stats.blocked].map(|n| n.load(Relaxed));
@@ -76,7 +77,7 @@ pub fn info(
             format!("connected_clients:{connections}\r\nblocked_clients:{blocked}\r\n")
         }),
         ("Memory", &|| memory(server_info)),
-        ("Persistence", &|| "loading:0\r\naof_enabled:1\r\n".to_string()),
+        ("Persistence", &|| format!("loading:{}\r\naof_enabled:1\r\n", u8::from(is_loading))),
         ("Stats", &|| statistics(stats)),
         ("Replication", &|| "role:master\r\nconnected_slaves:0\r\n".to_string()),
         ("Cluster", &|| "cluster_enabled:0\r\n".to_string()),

@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::{
     DocumentResponse, FeatureLevelStatus, InitRequest, NodeLoad, OperationRequest, OperationStatus,
-    Problem, RepairStatus, StatusInputs,
+    PriorityPeer, Problem, RepairStatus, StatusInputs, TreeStatus,
 };
 use kvasir_core::gossip::{
     Addresses, DocumentId, Gossip, GossipConfig, Labels, LocalNode, MemberStatus, MemberView,
@@ -97,6 +97,8 @@ pub struct FakeNodes {
     pub formed: u8,
     /// If set, repair rounds stall halfway.
     pub repairs_stalled: bool,
+    /// The comparisons that every node reports as outstanding.
+    pub compared_first: Vec<PriorityPeer>,
     /// If set, every operation is rejected with this code.
     pub rejection_code: Option<&'static str>,
     /// If set, moves stall at their first step.
@@ -385,6 +387,8 @@ impl FakeNodes {
             comparisons_total: 8,
             comparisons_done: if self.repairs_stalled { 4 } else { 8 },
             operation: requested.map(|(id, _)| id.clone()),
+            compared_first: self.compared_first.clone(),
+            tree: Some(TreeStatus::default()),
             ..RepairStatus::default()
         })
     }

@@ -15,7 +15,7 @@ async function contend(port) {
   let errors = 0;
   redlock.on("clientError", (error) => {
     errors++;
-    if (error instanceof ReplyError && !/^(TRYAGAIN|UNKNOWN)/.test(error.message)) {
+    if (error instanceof ReplyError && !/^(TRYAGAIN|LOADING|UNKNOWN)/.test(error.message)) {
       console.error(error);
       process.exit(1);
     }

@@ -29,7 +29,11 @@ pub async fn send_commands(cluster: &Cluster, node: usize, commands: &[Vec<&str>
             .await
             .map(|mut replies| replies.remove(commands.len()))
         {
-            Ok(Reply::Error(error)) if error.starts_with("TRYAGAIN") => Err(error),
+            Ok(Reply::Error(error))
+                if error.starts_with("TRYAGAIN") || error.starts_with("LOADING") =>
+            {
+                Err(error)
+            }
             reply => Ok(reply.expect("a reply")),
         }
     })

@@ -104,7 +104,7 @@ impl<'a> Client<'a> {
             Vec::from_iter([&select].into_iter().chain(&lines).map(|line| parse_command(line)));
         let start = Instant::now();
         let replies = match self.redis.send(&format!("n{host}:6379"), &request).await {
-            Ok(mut replies) if batch == BatchMode::Transaction => match replies.pop() {
+            Ok(replies) if batch == BatchMode::Transaction => match Reply::last_of(replies) {
                 Some(Reply::Array(replies)) => replies.iter().map(reply_text).collect(),
                 other => vec![reply_text(&other.expect("a reply to EXEC")); commands.len()],
             },
@@ -129,8 +129,10 @@ impl<'a> Client<'a> {
             history.count("scripts", command.starts_with("EVAL"));
             return Outcome::Replied(reply);
         }
-        let (is_refused, is_unknown) =
-            (reply.starts_with("-TRYAGAIN"), reply.starts_with("-UNKNOWN"));
+        let (is_refused, is_unknown) = (
+            reply.starts_with("-TRYAGAIN") || reply.starts_with("-LOADING nothing was done"),
+            reply.starts_with("-UNKNOWN"),
+        );
         let key = command.split(' ').find(|word| word.contains(':')).unwrap_or(command);
         let subject = key.split_inclusive(':').next().unwrap_or(key);
         if !is_refused && !is_unknown {

@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Sends a command to one node until the reply satisfies `is_expected`, and prints both. Retries
-/// after `TRYAGAIN`, which means that nothing was stored, and after an unexpected number, which may
+/// after `TRYAGAIN` or `LOADING`, which mean that nothing was stored, and after an unexpected number, which may
 /// be a counter that has not converged yet.
 pub(super) async fn run_and_print(
     cluster: &DevCluster,
@@ -37,7 +37,9 @@ pub(super) async fn run_and_print(
             print_line(&format!("   {}", reply.strip_prefix('-').unwrap_or(&reply)));
             return Ok(());
         }
-        let retryable = reply.starts_with("-TRYAGAIN") || reply.parse::<i64>().is_ok();
+        let retryable = reply.starts_with("-TRYAGAIN")
+            || reply.starts_with("-LOADING")
+            || reply.parse::<i64>().is_ok();
         if !retryable || Instant::now() >= deadline {
             return Err(unexpected_result(&format!("node {number} replied `{reply}`")));
         }

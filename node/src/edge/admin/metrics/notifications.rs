@@ -54,6 +54,11 @@ impl MetricsPage {
                 "Subscribers disconnected for falling behind.",
                 &pubsub.disconnected,
             ),
+            (
+                "pubsub_interrupted_total",
+                "Subscribers disconnected because they may have missed messages from another node.",
+                &pubsub.interrupted,
+            ),
         ] {
             self.counter(name, help, read(count));
         }

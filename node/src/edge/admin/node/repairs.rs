@@ -5,16 +5,19 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::{
-    ApiResult, Comparison, ComparisonCause, PriorityPeer, Problem, RepairAction, RepairRequest,
-    RepairStatus,
+    ApiResult, Comparison, ComparisonCause, LateWrite, PriorityPeer, Problem, RepairAction,
+    RepairRequest, RepairStatus,
 };
-use kvasir_core::merkle::{ExchangeCause, ExchangeSummary, RepairScope};
+use kvasir_core::merkle::{ExchangeCause, ExchangeSummary, RepairScope, UrgentPeer};
 
 use super::{NodeBackend, problem};
 use crate::background::RepairMetrics;
 
 impl NodeBackend {
     pub(super) fn repair_status(&self) -> RepairStatus {
+        let unhinted = self.shared.hint_store.unhinted();
+        let late_write = unhinted.oldest_late();
+        self.shared.repairs.observe(&self.shared.views, unhinted);
         let metrics = self.shared.repairs.metrics();
         let RepairMetrics {
             enabled, paused, round, schedule, priority_peers, history, tree, ..
@@ -37,13 +40,23 @@ impl NodeBackend {
             comparisons_ever: metrics.completed + metrics.failed,
             keys_repaired_ever: metrics.repaired,
             bytes_ever: metrics.sent_bytes + metrics.received_bytes,
-            compared_first: priority_peers
-                .into_iter()
-                .map(|(node, partitions)| PriorityPeer { node, partitions })
-                .collect(),
+            compared_first: match enabled {
+                true => priority_peers.into_iter().map(priority_peer).collect(),
+                false => self.unrepaired_peers(),
+            },
+            late_write: late_write
+                .map(|(node, age)| LateWrite { node, for_ms: age.as_millis() as u64 }),
             last_comparisons: history.into_iter().map(comparison).collect(),
             tree: enabled.then_some(tree),
         }
+    }
+
+    /// Returns the members that have missed writes, for a node that compares nothing.
+    fn unrepaired_peers(&self) -> Vec<PriorityPeer> {
+        let Some(formed) = self.shared.views.load().formed.clone() else { return Vec::new() };
+        let missed = self.shared.hint_store.unhinted().missed().into_iter();
+        let missed = missed.filter(|node| formed.ring.document().members.contains_key(node));
+        missed.map(|node| PriorityPeer { node, partitions: 0, missed_writes: true }).collect()
     }
 
     pub(super) fn repair(&self, request: RepairRequest) -> ApiResult<RepairStatus> {
@@ -83,6 +96,10 @@ impl NodeBackend {
         }
         Ok(self.repair_status())
     }
+}
+
+fn priority_peer(UrgentPeer { node, partitions, missed_writes }: UrgentPeer) -> PriorityPeer {
+    PriorityPeer { node, partitions, missed_writes }
 }
 
 fn comparison(exchange: ExchangeSummary) -> Comparison {

@@ -5,6 +5,7 @@
 
 mod blocking;
 mod exec;
+mod loading;
 mod pubsub;
 mod settings;
 mod setup;
@@ -289,6 +290,7 @@ impl Session {
             return Err(error(format!("ERR wrong number of arguments for '{name}' command")));
         }
         self.check_context(command.name)?;
+        self.check_loaded(port, command)?;
         Ok(ParsedCommand::Ready(match command.run {
             Run::Keys(plan) => match plan(args, port.now_ms()) {
                 Ok(mut planned) => {
@@ -421,8 +423,8 @@ impl Session {
                 port.flush(&created, &args[1..], self.arrived).await.unwrap_or_else(|error| error)
             }
             b"INFO" => {
-                let (stats, wants_keyspace) =
-                    (&port.stats, info::is_requested("keyspace", &args[1..]));
+                let is_loading = port.pubsub.check_serving().is_err();
+                let wants_keyspace = !is_loading && info::is_requested("keyspace", &args[1..]);
                 let is_visible = |database: &u8| {
                     wants_keyspace
                         && port.is_created(*database)
@@ -430,7 +432,7 @@ impl Session {
                 };
                 let keyspace =
                     port.keyspace((0..DATABASES.len() as u8).filter(is_visible).collect()).await;
-                info::info(&port.server_info, stats, keyspace, &args[1..])
+                info::info(&port.server_info, &port.stats, keyspace, is_loading, &args[1..])
             }
             _ => self.run_local_command(port, args),
         }

@@ -19,7 +19,8 @@ use crate::pubsub::{BrokerError, Message, PublishReceipt, Subscriber, Topic, Top
 
 impl From<BrokerError> for RedisReply {
     fn from(refused: BrokerError) -> Self {
-        error(format!("TRYAGAIN nothing was done: {refused}"))
+        let code = if refused == BrokerError::Full { "TRYAGAIN" } else { "LOADING" };
+        error(format!("{code} nothing was done: {refused}"))
     }
 }
 
@@ -133,6 +134,7 @@ impl Session {
             return Err(value_too_long(port.value_max_bytes));
         }
         let (channel, payload) = (name(&args[1])?, Bytes::copy_from_slice(&args[2]));
+        port.pubsub.wait_until_serving(self.arrived).await?;
         Ok(port.pubsub.publish(&Message { database: self.database, channel, payload }).await?)
     }
 
@@ -143,7 +145,7 @@ impl Session {
         names: &[Bytes],
     ) -> Result<RedisReply, RedisReply> {
         self.authorize_pubsub(port, command, Rights::READ)?;
-        port.pubsub.check_serving()?;
+        port.pubsub.wait_until_serving(self.arrived).await?;
         let is_pattern = command.starts_with('p');
         let topics = names.iter().map(|text| Ok(Topic { is_pattern, name: name(text)? }));
         let topics: Vec<Topic> = topics.collect::<Result<_, RedisReply>>()?;
@@ -159,6 +161,7 @@ impl Session {
             error("ERR a node is limited to 32 MiB of subscriptions and 10,000 patterns. try: another node")
         })?;
         port.pubsub.announce().await;
+        self.subscriber.iter().for_each(Subscriber::confirm);
         let confirm =
             |(topic, count): (Topic, usize)| confirmation(command, Some(topic.name), count);
         Ok(RedisReply::Multiple(topics.into_iter().zip(counts).map(confirm).collect()))
@@ -211,7 +214,7 @@ impl Session {
         args: &[Bytes],
     ) -> Result<RedisReply, RedisReply> {
         self.authorize_pubsub(port, "pubsub", Rights::READ)?;
-        port.pubsub.check_serving()?;
+        port.pubsub.wait_until_serving(self.arrived).await?;
         let count = |selector| port.pubsub.count(selector, self.readable_databases(port));
         Ok(match (&args[1].to_ascii_uppercase()[..], &args[2..]) {
             (b"CHANNELS", pattern @ ([] | [_])) => {
@@ -247,7 +250,11 @@ impl Session {
     /// Returns the client's next message. If the client has lost the right to read it, returns an
     /// error and closes the connection, so that the client does not wait forever.
     fn next_message(&mut self, port: &RedisPort) -> Option<RedisReply> {
-        let delivery = self.subscriber.as_ref()?.next_message()?;
+        let subscriber = self.subscriber.as_ref()?;
+        let Some(delivery) = subscriber.next_message() else {
+            self.should_close |= subscriber.is_closed();
+            return None;
+        };
         let Message { database, channel, payload } = delivery.message().clone();
         if !self.client_auth.may_read(&port.access, database) {
             self.end_subscriptions(port);

@@ -78,6 +78,7 @@ impl Session {
         let (database, key, read) =
             (self.database, &keys[0], watch::plan_fingerprint_read(&keys[0])?);
         self.authorize(port, "watch", &read)?;
+        port.pubsub.check_serving()?;
         if keys.iter().any(|other| other != key)
             || self.watch.as_ref().is_some_and(|watch| !watch.is_only_key_of(database, &read))
         {
