@@ -98,6 +98,26 @@ fn wait_outlasts_the_repair_of_writes_whose_hints_were_dropped() {
 }
 
 #[test]
+fn wait_knows_of_hints_that_were_dropped_while_a_comparison_was_stuck() {
+    run(async {
+        let sim =
+            cluster(&["handoff.hints_max_bytes=0", "repair.interval=100ms", "http.timeout=500ms"])
+                .await;
+        let pause = Some(serde_json::json!({"action": "pause"}));
+        for host in [1, 2] {
+            sim.admin(host, Method::POST, "/v1/repair", pause.clone()).await.expect("a response");
+        }
+        sim.network_faults.cut(0, 2);
+        sleep(SECOND * 6 / 10).await;
+        fill(&sim).await;
+        // The writes time out long before the comparison does.
+        sleep(SECOND).await;
+        sim.heal();
+        assert_wait_ends_with_all_keys(&sim, "stuck comparison").await;
+    });
+}
+
+#[test]
 fn wait_outlasts_the_repair_of_writes_whose_coordinator_crashed() {
     run(async {
         let mut sim = cluster(&[]).await;
