@@ -21,7 +21,7 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Sends a command to one node until the reply satisfies `is_expected`, and prints both. Retries
-/// after `TRYAGAIN`, which means that nothing was stored.
+/// after `TRYAGAIN` or `LOADING`, which mean that nothing was stored.
 pub(super) async fn run_and_print(
     cluster: &DevCluster,
     number: usize,
@@ -36,7 +36,8 @@ pub(super) async fn run_and_print(
             print_line(&format!("   {}", reply.strip_prefix('-').unwrap_or(&reply)));
             return Ok(());
         }
-        if !reply.starts_with("-TRYAGAIN") || Instant::now() >= deadline {
+        let retryable = reply.starts_with("-TRYAGAIN") || reply.starts_with("-LOADING");
+        if !retryable || Instant::now() >= deadline {
             return Err(unexpected_result(&format!("node {number} replied `{reply}`")));
         }
         sleep(RETRY_DELAY).await;
