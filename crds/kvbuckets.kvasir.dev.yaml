@@ -55,7 +55,8 @@ spec:
                 description: |-
                   Which writes are linearizable, and so need a majority of the key's owners: none, those that
                   depend on what the key holds, or all. `false` means `off`. If unset, the bucket keeps its
-                  setting: at first `conditional`, or `off` in a cluster that was upgraded from 0.6.
+                  setting: at first `conditional`, or `off` in a cluster that was upgraded from 0.6. In a
+                  Redis database, `off` applies only at a local `writeQuorum`.
                 enum:
                 - "off"
                 - conditional
@@ -102,9 +103,9 @@ spec:
                 pattern: ^(one|quorum|all|local_one|local_quorum|each_quorum)$
                 x-kubernetes-int-or-string: true
               sloppyQuorum:
-                description: >-
-                  Whether fallback nodes count towards a quorum. Defaults to the cluster's
-                  setting.
+                description: |-
+                  Whether fallback nodes count towards a quorum. Defaults to the cluster's setting. A Redis
+                  database is strict whatever this says, unless its `writeQuorum` is a local level.
                 type: boolean
               ttlSeconds:
                 description: TTL of values that are written without one. If unset, they do not expire.
@@ -207,7 +208,8 @@ spec:
                     description: |-
                       Which writes are linearizable, and so need a majority of the key's owners: none, those that
                       depend on what the key holds, or all. `false` means `off`. If unset, the bucket keeps its
-                      setting: at first `conditional`, or `off` in a cluster that was upgraded from 0.6.
+                      setting: at first `conditional`, or `off` in a cluster that was upgraded from 0.6. In a
+                      Redis database, `off` applies only at a local `writeQuorum`.
                     enum:
                     - "off"
                     - conditional
@@ -241,9 +243,9 @@ spec:
                     pattern: ^(one|quorum|all|local_one|local_quorum|each_quorum)$
                     x-kubernetes-int-or-string: true
                   sloppyQuorum:
-                    description: >-
-                      Whether fallback nodes count towards a quorum. Defaults to the cluster's
-                      setting.
+                    description: |-
+                      Whether fallback nodes count towards a quorum. Defaults to the cluster's setting. A Redis
+                      database is strict whatever this says, unless its `writeQuorum` is a local level.
                     type: boolean
                   ttlSeconds:
                     description: TTL of values that are written without one. If unset, they do not expire.

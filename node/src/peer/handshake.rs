@@ -355,14 +355,14 @@ mod tests {
     }
 
     #[test]
-    fn only_a_member_on_0_8_is_told_of_another_cluster() {
+    fn only_a_member_that_is_too_old_is_told_of_another_cluster() {
         let me = Hello { protocol_min: 10, protocol_max: 10, ..hello(1, 7, 9) };
         let sent = |protocol_max, cluster| {
             let old = Hello { protocol_max, ..hello(2, 8, cluster) };
             me.negotiate(&old).unwrap_err().addressed_to(&old).code()
         };
-        assert_eq!(sent(PROTOCOL_MIN, 9), "other_cluster");
-        assert_eq!([sent(PROTOCOL_MIN, 0), sent(9, 9)], ["protocol_version"; 2]);
+        assert_eq!([sent(PROTOCOL_MIN, 9), sent(9, 9)], ["other_cluster"; 2]);
+        assert_eq!([sent(PROTOCOL_MIN, 0), sent(9, 0)], ["protocol_version"; 2]);
     }
 
     #[test]

@@ -67,7 +67,7 @@ fn plain_set_comes_before_or_after_a_transaction_with_a_copy() {
 fn crash_during_a_swap_loses_neither_value() {
     run(async {
         let (mut database, mut outcomes) = (cluster(3).await, BTreeSet::new());
-        for ms in (40..400).step_by(30) {
+        for ms in (40..400).step_by(10) {
             assert_eq!(send(&database, 1, "DEL t; MSET a 1 b 2").await, "OK");
             let swap = send(&database, 0, "MULTI; RENAME a t; RENAME b a; RENAME t b; EXEC");
             drop(timeout(Duration::from_millis(ms), swap).await);

@@ -34,7 +34,7 @@ fn handshake_refusals_carry_a_reason_and_are_counted() {
             other => panic!("must be refused, got {other:?}"),
         };
         assert_eq!(refused(a.read(&other, "0", "k").await), "other_cluster");
-        assert_eq!(refused(a.read(&new, "0", "k").await), "protocol_version");
+        assert_eq!(refused(new.read(&a, "0", "k").await), "protocol_version");
         let call = |to: &str, expected: Option<NodeId>| {
             let (peers, to) = (a.peers.clone(), to.to_string());
             async move { peers.call(expected, &to, None, read("0", "k"), deadline_in_1s()).await }
