@@ -119,7 +119,8 @@ fn fourfold_overload_keeps_throughput_near_peak() {
         let after = Metrics::all(&after, (10 * SECOND, 40 * SECOND));
         println!("ten seconds later, at half of the peak: {after}");
         assert!(after.good >= 0.99 * after.offered, "{after}");
-        assert!(after.p99 <= before.p99 * 3 / 2, "{after}");
+        // With or without an overload, the p99 of a period is 1.6 to 3.3 times its median.
+        assert!(after.p50 <= before.p50 * 11 / 10 && after.p99 <= before.p50 * 4, "{after}");
         running.set(false);
         assert_eq!(exceeded(&usage_task.await.expect("it measures")), vec![]);
     });

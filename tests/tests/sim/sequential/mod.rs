@@ -16,7 +16,7 @@ use kvasir_tests::sim::{ALL_LARGE, NetworkConditions, run, seeds};
 use rand::RngExt;
 use tokio::time::sleep;
 
-use crate::database::Database;
+use crate::database::{Database, let_merge};
 use model::Redis;
 use requests::{Form, KEYS, Requests};
 
@@ -95,10 +95,18 @@ impl Comparison {
     }
 }
 
-async fn simulate(seed: u64, commands: usize, planted: Planted) -> Result<(), String> {
+async fn simulate(
+    seed: u64,
+    commands: usize,
+    is_merging: bool,
+    planted: Planted,
+) -> Result<(), String> {
     let settings = if seed % 4 < 2 { &[] } else { QUICK_RECLAIM };
     let settings = &[settings, if seed % 3 == 1 { &[ALL_LARGE] } else { &[] }].concat();
     let cluster = Database::new(seed, (HOSTS, HOSTS), settings, planted).await;
+    if is_merging {
+        let_merge(&cluster, 0).await;
+    }
     cluster.network_faults.set(NetworkConditions { delay_ms: seed % 2 * 2, ..Default::default() });
     let client = cluster.redis_client(Duration::from_secs(60));
     let mut comparison =
@@ -125,10 +133,10 @@ async fn simulate(seed: u64, commands: usize, planted: Planted) -> Result<(), St
 }
 
 fn check(seeds: Range<u64>, commands: usize) {
-    for seed in seeds {
-        if let Err(report) = run(simulate(seed, commands, Planted::default())) {
+    for (seed, is_merging) in seeds.flat_map(|seed| [(seed, false), (seed, true)]) {
+        if let Err(report) = run(simulate(seed, commands, is_merging, Planted::default())) {
             panic!(
-                "{report}\nreplay: KVASIR_FIRST_SEED={seed} KVASIR_SEEDS=1 tests/run slow sequential::replies"
+                "{report}\nmerging: {is_merging}\nreplay: KVASIR_FIRST_SEED={seed} KVASIR_SEEDS=1 tests/run slow sequential::replies"
             );
         }
     }
@@ -148,8 +156,9 @@ fn replies_equal_those_of_redis() {
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn planted_ttl_bugs_are_found() {
-    for bug in [Bug::RankAsTime, Bug::TtlFromReceipt] {
-        let is_found = |seed| run(simulate(seed, COMMANDS_PER_SEED, Planted::bug(bug))).is_err();
+    for (bug, is_merging) in [(Bug::RankAsTime, true), (Bug::TtlFromReceipt, false)] {
+        let is_found =
+            |seed| run(simulate(seed, COMMANDS_PER_SEED, is_merging, Planted::bug(bug))).is_err();
         assert!((0..8).any(is_found), "{bug:?}");
     }
 }
