@@ -60,6 +60,8 @@ pub enum TopicSelector {
 /// Whether a node has lost messages for the node that it tells.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LossReport {
+    /// The node's boot number. A gap shows a process that could not report.
+    pub boot: u64,
     pub boot_nonce: u64,
     /// Rises whenever a message may have been lost. It is 0 until then.
     pub last_loss: u64,

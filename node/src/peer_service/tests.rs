@@ -128,6 +128,7 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> PeerServi
         worker,
         pubsub: Arc::new(Hub::new(
             1,
+            1,
             crate::pubsub::MailboxLimits { subscriber: 0, node: 0 },
             Arc::default(),
         )),

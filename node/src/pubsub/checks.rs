@@ -42,11 +42,14 @@ impl Broker {
     /// Asks a peer for its report. Returns whether it answered.
     pub(super) async fn check(&self, node: NodeId, invalidate: bool, timeout: Duration) -> bool {
         let reply = self.call(node, PubSubRequest::Check { invalidate }, timeout).await;
+        let view = self.views.load();
+        // A node that has not joined cannot publish.
+        let may_publish =
+            |continuity: &Continuity| is_listed(&view, node) || continuity.is_tracked();
         if let Some(PubSubReply::Checked(report)) = reply {
-            self.hub.judge(node, |continuity| continuity.on_report(report));
+            self.hub.judge(node, |it| may_publish(it) && it.on_report(report));
             return true;
         }
-        let view = self.views.load();
         if is_up(&view, node) || is_listed(&view, node) {
             let member = view.members.get(&node);
             let check = FailedCheck {
@@ -54,7 +57,7 @@ impl Broker {
                     .is_some_and(|it| self.peers.has_stopped_listening(&it.peer_address)),
                 up_as: member.filter(|_| is_up(&view, node)).map(|it| it.process.1),
             };
-            self.hub.judge(node, |continuity| continuity.on_failure(check, Instant::now()));
+            self.hub.judge(node, |it| may_publish(it) && it.on_failure(check, Instant::now()));
         }
         false
     }

@@ -50,7 +50,14 @@ impl Continuity {
                 report.is_final |= last.is_final;
                 report.last_loss > last.last_loss
             }
-            None => report.last_loss > 0 || self.process == Process::Running,
+            None => match self.process {
+                Process::Unknown => report.last_loss > 0,
+                Process::Running => true,
+                // A process in between may have published while it was cut off.
+                Process::Crashed | Process::Finished => {
+                    report.last_loss > 0 || report.boot > self.last.map_or(0, |last| last.boot) + 1
+                }
+            },
         };
         self.process = if report.is_final { Process::Finished } else { Process::Running };
         (self.last, self.due) = (Some(report), None);
@@ -83,9 +90,15 @@ impl Continuity {
         is_due
     }
 
-    /// The peer is down and no member, so it will not be checked again.
+    /// The peer is down and no member, so it will not be checked again. One that has crashed may have
+    /// run again while it was cut off.
     pub fn on_departure(&mut self) -> bool {
-        std::mem::take(self).process == Process::Running
+        matches!(std::mem::take(self).process, Process::Running | Process::Crashed)
+    }
+
+    /// Whether the peer has ever been able to publish, as far as this node knows.
+    pub fn is_tracked(&self) -> bool {
+        self.process != Process::Unknown
     }
 
     /// Nothing is checked while there are no subscribers.
@@ -103,7 +116,7 @@ mod tests {
     const REFUSED: FailedCheck = FailedCheck { is_refused: true, up_as: Some(1) };
 
     fn report(boot_nonce: u64, last_loss: u64) -> LossReport {
-        LossReport { boot_nonce, last_loss, is_final: false }
+        LossReport { boot: boot_nonce, boot_nonce, last_loss, is_final: false }
     }
 
     fn running() -> Continuity {

@@ -57,6 +57,7 @@ pub struct Hub {
     registry: Mutex<Registry>,
     peers: Mutex<BTreeMap<NodeId, PubSubPeer>>,
     limits: MailboxLimits,
+    boot: u64,
     boot_nonce: u64,
     pub(super) started: Instant,
     /// Generates batch sequence numbers and subscriber ids.
@@ -69,12 +70,13 @@ pub struct Hub {
 }
 
 impl Hub {
-    pub fn new(boot_nonce: u64, limits: MailboxLimits, stats: Arc<PubSubStats>) -> Self {
+    pub fn new(boot: u64, boot_nonce: u64, limits: MailboxLimits, stats: Arc<PubSubStats>) -> Self {
         let (peers, counter, announced, open_ports) = Default::default();
         Self {
             registry: Mutex::new(Registry::new(boot_nonce)),
             peers,
             limits,
+            boot,
             boot_nonce,
             started: Instant::now(),
             counter,
@@ -105,7 +107,7 @@ impl Hub {
         // Read first, because a port records its losses before it closes.
         let is_final = self.open_ports.load(SeqCst) == 0;
         let last_loss = self.peers().get(&node).map_or(0, |peer| peer.last_loss);
-        LossReport { boot_nonce: self.boot_nonce, last_loss, is_final }
+        LossReport { boot: self.boot, boot_nonce: self.boot_nonce, last_loss, is_final }
     }
 
     /// Disconnects all subscribers if `is_lost` finds that they may have missed messages of `node`.

@@ -40,7 +40,7 @@ pub(crate) fn single_node_broker(stats: Arc<PubSubStats>) -> Broker {
     ))));
     let (net, me) = (MemoryNet::new().host("n1"), LocalHello::new(Hello::blank(id, 1, 1)));
     Broker {
-        hub: Arc::new(Hub::new(1, MailboxLimits { subscriber: 1 << 20, node: 1 << 30 }, stats)),
+        hub: Arc::new(Hub::new(1, 1, MailboxLimits { subscriber: 1 << 20, node: 1 << 30 }, stats)),
         views: Arc::new(SharedView::new(ClusterView { formed, ..ClusterView::blank(id, "here") })),
         peers: Rc::new(Peers::new(net, me, PoolLimits::default(), Arc::default(), 1)),
     }
@@ -48,6 +48,7 @@ pub(crate) fn single_node_broker(stats: Arc<PubSubStats>) -> Broker {
 
 fn hub(boot_nonce: u64) -> Arc<Hub> {
     Arc::new(Hub::new(
+        1,
         boot_nonce,
         MailboxLimits { subscriber: 10_000, node: 15_000 },
         Arc::default(),

@@ -145,14 +145,14 @@ pub fn open(
     let replica = Arc::new(configure_replica(replica, &config));
     replica.generation().restore(generation);
     replica.clock().raise_fences(time::load_fences(&files)?);
-    let cap = |size: crate::config::Size| ByteCap { max_bytes: size.0 };
-    let (fallbacks, hints) =
-        (cap(config.handoff.standins_max_bytes), cap(config.handoff.hints_max_bytes));
+    let fallbacks = ByteCap { max_bytes: config.handoff.standins_max_bytes.0 };
+    let hints = ByteCap { max_bytes: config.handoff.hints_max_bytes.0 };
     let requests = Arc::new(RequestStats::new(SlowLog::new(config.slow_log.clone())));
     let redis_stats = Arc::new(RedisStats::new(requests.clone()));
+    let hub = Hub::new(identity.boot, nonce, bounds::pubsub(&config), redis_stats.pubsub.clone());
     let shared = NodeContext {
         watches,
-        pubsub: Arc::new(Hub::new(nonce, bounds::pubsub(&config), redis_stats.pubsub.clone())),
+        pubsub: Arc::new(hub),
         coordination: Arc::default(),
         serial: open_serial_state(&config, &replica, &files, nonce)?,
         identity,

@@ -5,12 +5,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvasir::planted::Planted;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::RedisClient;
 use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{NetworkConditions, Sim, run};
 use tokio::time::{Instant, sleep};
 
+use crate::database::Database;
 use crate::redis::send_command;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -361,5 +363,37 @@ fn orderly_restart_of_a_publishing_node_disconnects_no_subscriber() {
         publish(&sim, "second").await;
         let (payloads, is_closed) = subscriber.receive().await;
         assert_eq!((payloads.join(" "), is_closed), ("first second".to_string(), false));
+    });
+}
+
+#[test]
+fn subscriber_is_disconnected_if_a_whole_run_of_a_publishing_node_was_cut_off() {
+    run(async {
+        let (mut sim, subscriber) = subscribed_cluster().await;
+        sim.drain(1);
+        sleep(SECOND).await;
+        sim.crash(1, Crash::Process).await;
+        sleep(20 * SECOND).await;
+        sim.isolate(1);
+        sim.start(1);
+        sleep(15 * SECOND).await;
+        publish(&sim, "lost").await;
+        sim.crash(1, Crash::Process).await;
+        sim.heal();
+        sim.start(1);
+        sim.wait_until_ready(1).await;
+        assert_closed_after_first(&subscriber).await;
+    });
+}
+
+#[test]
+fn crash_of_a_node_that_has_not_joined_disconnects_no_subscriber() {
+    run(async {
+        let mut database = Database::new(1, (4, 3), &[], Planted::default()).await;
+        let subscriber = Subscriber::new(&database, 0, "SUBSCRIBE a").await;
+        sleep(5 * SECOND).await;
+        database.crash(3, Crash::Process).await;
+        sleep(30 * SECOND).await;
+        assert_eq!(subscriber.receive().await, (Vec::new(), false));
     });
 }
