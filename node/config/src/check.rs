@@ -184,13 +184,15 @@ impl Config {
             if [http, peer, admin].iter().any(|other| ports_conflict(redis, other)) {
                 return invalid("redis.listen", "must not share its port with another listener");
             }
-            if !is_loopback(redis) && self.access.file.is_none() && !self.access.unauthenticated {
-                return invalid(
-                    "redis.listen",
+            let open = self.open_ports(self.tls.dir.is_some());
+            if let Some(open) = open.filter(|_| !is_loopback(redis) && self.access.file.is_none()) {
+                let reason = format!(
                     "must be a loopback address such as 127.0.0.1:6379, because the Redis port \
                      has no authentication without access.file; access.unauthenticated=true \
-                     opens it to everyone",
+                     opens it to everyone\ntry: secure the node as follows\n{}",
+                    open.instructions()
                 );
+                return invalid("redis.listen", reason.trim_end());
             }
         }
         match &self.node.advertise {

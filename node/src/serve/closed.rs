@@ -1,9 +1,9 @@
 //! Keeps a new node closed: it does not start with an open port, and if it has a certificate it
 //! requires one from its peers.
 //!
-//! A node is new until its data directory holds a cluster. From then on it starts with any
-//! settings, so that an upgrade stops no cluster and TLS can be enabled one node at a time. An
-//! empty marker file lets a node that began with a certificate go on requiring them.
+//! A node is new until its data directory holds a cluster. From then on it may start with open
+//! ports, so that an upgrade stops no cluster and TLS can be enabled one node at a time. Empty marker
+//! files keep a forgotten setting from opening a node that was closed.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,7 +16,10 @@ use crate::cluster::{IdentityError, identity};
 use crate::config::{Config, OpenPorts, TlsConfig, TlsLevel};
 use crate::tls::{Port, Tls, TlsError};
 
-const MARKER_FILE: &str = "peers-need-certificates";
+/// The node began with a certificate, and so requires one from its peers by default.
+const PEERS_MARKER: &str = "peers-need-certificates";
+/// The node has run with an access file.
+const CLIENTS_MARKER: &str = "clients-need-credentials";
 
 /// How a starting node authenticates its peers.
 pub struct PeerSecurity {
@@ -26,7 +29,7 @@ pub struct PeerSecurity {
 }
 
 impl PeerSecurity {
-    /// Loads the certificates, and refuses a new node with an open port. Writes nothing.
+    /// Loads the certificates, and refuses open ports that the node must not have. Writes nothing.
     pub fn for_start(config: &Config) -> Result<Self, StartError> {
         // Opening the volume explains an unreadable directory better, so without a store it counts
         // as new.
@@ -37,14 +40,15 @@ impl PeerSecurity {
             Err(error) => return Err(error.into()),
         };
         let security = Self::load(config, is_new)?;
-        match config.open_ports(security.requires_certificates()) {
-            Some(open) if is_new => return Err(open.into()),
-            Some(open) => tracing::warn!(
+        if let Some(open) = refusal(config, is_new, security.requires_certificates()) {
+            return Err(open.into());
+        }
+        if let Some(open) = config.open_ports(security.requires_certificates()) {
+            tracing::warn!(
                 listeners = open.listeners.join(" "),
                 "other machines can use these ports without credentials. try: access.file and \
                  tls.peers=require; a new node needs them, or access.unauthenticated=true"
-            ),
-            None => {}
+            );
         }
         security.tls.as_deref().into_iter().for_each(log_summary);
         Ok(security)
@@ -55,7 +59,7 @@ impl PeerSecurity {
         let requires_by_default = match is_new {
             // A certificate without a peer name serves only clients.
             true => tls.as_ref().is_some_and(|tls| tls.level(Port::Peers) != TlsLevel::Off),
-            false => config.node.data_dir.join(MARKER_FILE).try_exists().unwrap_or(true),
+            false => has_marker(config, PEERS_MARKER),
         };
         if requires_by_default && config.tls.peers.is_none() {
             let required = TlsConfig { peers: Some(TlsLevel::Require), ..config.tls.clone() };
@@ -68,20 +72,44 @@ impl PeerSecurity {
         self.tls.as_ref().is_some_and(|tls| tls.level(Port::Peers) == TlsLevel::Require)
     }
 
-    /// Makes a new node's default durable. Call it once the data directory is locked, and before
-    /// the node can enter a cluster.
-    pub fn record(&self, dir: &Path) -> Result<(), IdentityError> {
-        let marker = dir.join(MARKER_FILE);
-        if !self.is_new {
-            return Ok(());
+    /// Updates the markers. Call it once the data directory is locked, and before the node can enter
+    /// a cluster.
+    pub fn record(&self, config: &Config) -> Result<(), IdentityError> {
+        let dir = &config.node.data_dir;
+        if self.is_new {
+            set_marker(dir, PEERS_MARKER, self.requires_by_default)?;
         }
-        let changed = match (marker.exists(), self.requires_by_default) {
-            (false, true) => RealDisk.create(&marker).and_then(|mut file| file.sync()),
-            (true, false) => RealDisk.remove(&marker),
-            _ => Ok(()),
-        };
-        let synced = changed.and_then(|()| RealDisk.sync_dir(dir));
-        synced.map_err(|error| IoFailure::new(&marker, "write", &error).into())
+        let has_users = config.access.file.is_some();
+        // A member must be able to start on a full disk.
+        if (has_users || config.access.unauthenticated)
+            && let Err(error) = set_marker(dir, CLIENTS_MARKER, has_users)
+        {
+            tracing::warn!(%error, "cannot record whether this node has an access file");
+        }
+        Ok(())
+    }
+}
+
+fn has_marker(config: &Config, name: &str) -> bool {
+    config.node.data_dir.join(name).try_exists().unwrap_or(true)
+}
+
+fn set_marker(dir: &Path, name: &str, is_set: bool) -> Result<(), IoFailure> {
+    let marker = dir.join(name);
+    let changed = match (marker.exists(), is_set) {
+        (false, true) => RealDisk.create(&marker).and_then(|mut file| file.sync()),
+        (true, false) => RealDisk.remove(&marker),
+        _ => Ok(()),
+    };
+    let synced = changed.and_then(|()| RealDisk.sync_dir(dir));
+    synced.map_err(|error| IoFailure::new(&marker, "write", &error))
+}
+
+/// Returns the open ports with which the node must not start.
+fn refusal(config: &Config, is_new: bool, requires_certificates: bool) -> Option<OpenPorts> {
+    match is_new {
+        true => config.open_ports(requires_certificates),
+        false => config.reopened_ports().filter(|_| has_marker(config, CLIENTS_MARKER)),
     }
 }
 
@@ -102,5 +130,5 @@ pub fn check(config: &Config) -> Result<Option<OpenPorts>, String> {
             .map_err(|error| error.to_string())?
             .requires_certificates(),
     };
-    Ok(config.open_ports(requires_certificates).filter(|_| is_new))
+    Ok(refusal(config, is_new, requires_certificates))
 }

@@ -173,7 +173,7 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
         };
         let (shared, parts) =
             opened.map_err(|_| StartError::Thread("opening the volume was aborted".to_string()))??;
-        security.record(&config.node.data_dir)?;
+        security.record(&config)?;
         let control_world = world(0);
         let mut ports = vec![&config.http.listen[..], &config.peer.listen, &config.admin.listen];
         ports.extend(config.redis.listen.as_deref());

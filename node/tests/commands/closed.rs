@@ -95,3 +95,18 @@ fn peers_need_certificates_if_the_node_had_one_when_it_was_new() {
     );
     assert_eq!(output, "require\nprefer\nrequire\nrequire\nprefer\n");
 }
+
+#[test]
+fn member_that_had_an_access_file_opens_only_with_the_setting() {
+    with_nodes(
+        r#"
+        echo 'users: {anonymous: {cluster: operate}}' >access.yaml
+        start 1 --set access.unauthenticated=true --set access.file=access.yaml
+        kvasir init --replicas 1 --nodes 1; stop
+        fails 'has had an access file' kvasir config check $(listeners 1)
+        fails 'has had an access file' kvasir serve $(listeners 1)
+        start 1 --set access.file=access.yaml; stop
+        start 1 --set access.unauthenticated=true; stop
+        start 1"#,
+    );
+}

@@ -20,7 +20,8 @@ pub fn error(cluster: &KVCluster) -> Option<String> {
     };
     let error = parse(&cluster.spec.config)?;
     if let ConfigError::Invalid { field, reason } = error {
-        return Some(format!("spec.config.{field}: {reason}"));
+        // Further lines have commands for hosts.
+        return Some(format!("spec.config.{field}: {}", reason.lines().next()?));
     }
     // The parser reports a line of a file that the user has never seen, so find the setting.
     let sections = cluster.spec.config.iter();

@@ -11,6 +11,8 @@ use crate::Config;
 pub struct OpenPorts {
     /// Each as `section.listen=address`.
     pub listeners: Vec<String>,
+    /// Whether the node has had an access file, so that only its name is missing.
+    was_closed: bool,
     needs_users: bool,
     /// Also for users alone, because a token is not accepted in plaintext.
     needs_certificate: bool,
@@ -45,6 +47,7 @@ impl Config {
         let host = self.reachable_host().trim_matches(['[', ']']).to_owned();
         (!listeners.is_empty() && !self.access.unauthenticated).then_some(OpenPorts {
             listeners,
+            was_closed: false,
             needs_users,
             needs_certificate,
             needs_peer_level,
@@ -52,9 +55,15 @@ impl Config {
         })
     }
 
+    /// Returns the ports that a node which has had an access file would open by starting without it.
+    pub fn reopened_ports(&self) -> Option<OpenPorts> {
+        Some(OpenPorts { was_closed: true, ..self.open_ports(true)? })
+    }
+
     fn reachable_host(&self) -> &str {
         let listeners = [&self.http.listen, &self.admin.listen, &self.peer.listen];
-        let exposed = listeners.into_iter().find(|address| !is_loopback(address));
+        let exposed =
+            listeners.into_iter().chain(&self.redis.listen).find(|address| !is_loopback(address));
         let listen_host = exposed.and_then(|address| Some(address.rsplit_once(':')?.0));
         self.node.advertise.as_deref().or(listen_host).unwrap_or("localhost")
     }
@@ -98,17 +107,29 @@ impl OpenPorts {
         steps.retain(|(_, lines)| !lines.is_empty());
         steps
     }
+
+    /// Returns the steps as paragraphs, each after an empty line.
+    pub(super) fn instructions(&self) -> String {
+        let paragraph = |(title, lines): (&str, Vec<String>)| {
+            format!("\n{title}\n    {}\n", lines.join("\n    "))
+        };
+        self.steps().into_iter().map(paragraph).collect()
+    }
 }
 
 impl fmt::Display for OpenPorts {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let listeners = self.listeners.join(", ");
-        writeln!(out, "a new node would serve other machines without credentials: {listeners}")?;
-        writeln!(out, "try: secure it as follows")?;
-        for (title, lines) in self.steps() {
-            writeln!(out, "\n{title}")?;
-            lines.iter().try_for_each(|line| writeln!(out, "    {line}"))?;
+        if self.was_closed {
+            return write!(
+                out,
+                "this node has had an access file, and without it would serve other machines \
+                 without credentials: {listeners}\ntry: set access.file again, or set \
+                 access.unauthenticated=true to let everyone read and write all data"
+            );
         }
+        writeln!(out, "a new node would serve other machines without credentials: {listeners}")?;
+        write!(out, "try: secure it as follows\n{}", self.instructions())?;
         if self.needs_peer_level && !self.needs_certificate {
             writeln!(out, "A `levels` file in tls.dir overrides tls.peers.")?;
         }
@@ -173,7 +194,11 @@ mod tests {
         assert!(!crate::UNAUTHENTICATED_VARIABLE.contains("__"), "0.9 would refuse to start");
         assert_eq!(with("true").unwrap().open_ports(false), None);
         for closed in ["", "false"] {
-            assert!(with(closed).unwrap_err().starts_with("redis.listen"), "{closed:?}");
+            let error = with(closed).unwrap_err();
+            assert!(
+                error.starts_with("redis.listen") && error.contains("--name 10.0.0.1"),
+                "{error}"
+            );
         }
         assert!(with("maybe").unwrap_err().starts_with(crate::UNAUTHENTICATED_VARIABLE));
     }
