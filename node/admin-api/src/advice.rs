@@ -10,6 +10,7 @@ use crate::{
     Advice, DiskDamage, NodeStatus, OperationKind, OperationState, OperationStatus, Replacement,
     Status, Verdict, location,
 };
+use kvasir_core::gossip::NotServingCause;
 use kvasir_core::id::NodeId;
 
 /// The advice when too many members are lost, and the cluster cannot recover in place.
@@ -38,6 +39,7 @@ impl Status {
         }
         let steps = [
             answered_by_given_up,
+            disputed_time,
             lost_majority,
             failing_disk,
             blocked_operation,
@@ -73,6 +75,21 @@ impl Status {
         let removed = BTreeSet::from_iter(removing.map(|(node, _)| node));
         self.members().filter(move |node| !node.liveness.is_up() && !removed.contains(&node.id))
     }
+}
+
+/// Precedes the advice to recover, since no data is missing.
+fn disputed_time(status: &Status) -> Option<Advice> {
+    let waiting = status.members().filter(|node| {
+        node.liveness.is_up() && node.not_serving == Some(NotServingCause::ClocksDisagree)
+    });
+    let waiting = Vec::from_iter(waiting.map(|node| &node.id));
+    (!waiting.is_empty()).then(|| {
+        say(format!(
+            "the clocks that {} can reach are more than 2 s apart, and too few to tell which is \
+             right: start the other members, or synchronize the clocks (timedatectl)",
+            nodes(waiting.iter().copied())
+        ))
+    })
 }
 
 fn lost_majority(status: &Status) -> Option<Advice> {

@@ -135,6 +135,13 @@ impl Control {
             && state.awaits(self.peers_up(document).into_keys(), self.now_ms())
     }
 
+    /// Whether this node must not serve, because it has no agreed time and the clocks contradict
+    /// each other.
+    pub(super) fn is_time_disputed(&self) -> bool {
+        let state = self.timekeeping.borrow();
+        state.is_disputed && !state.has_served && !self.replica.clock().is_settled()
+    }
+
     /// Records the volume's free space. Runs every second, and while a full disk blocks a write.
     pub(super) async fn update_free_space(&self) {
         let space = self.files.space().await;

@@ -62,10 +62,18 @@ pub enum NotServingReason {
          in 2 s"
     )]
     Starting,
+    /// No running member has the cluster time, and their clocks are too far apart to give one.
+    /// Clears when another member answers, or the wrong clock is corrected.
+    #[error(
+        "the members that have started disagree about the time by more than 2 s, and too few are \
+         up to tell which clock is right. try: start the other members, or synchronize the clocks \
+         (timedatectl)"
+    )]
+    ClocksDisagree,
 }
 
 impl NotServingReason {
-    pub const CODES: [&'static str; 7] = [
+    pub const CODES: [&'static str; 8] = [
         "twin",
         "put_back",
         "other_cluster",
@@ -73,6 +81,7 @@ impl NotServingReason {
         "starting",
         "no_generation",
         "given_up",
+        "clocks_disagree",
     ];
 
     /// Returns a stable label for metrics.
@@ -85,6 +94,7 @@ impl NotServingReason {
             Self::Starting => 4,
             Self::NoGeneration => 5,
             Self::GivenUp => 6,
+            Self::ClocksDisagree => 7,
         };
         Self::CODES[number]
     }
@@ -95,6 +105,7 @@ impl NotServingReason {
         match self {
             Self::RolledBack(_) => Some(NotServingCause::NeedsRebuild),
             Self::NotMember { .. } | Self::GivenUp => Some(NotServingCause::NotMember),
+            Self::ClocksDisagree => Some(NotServingCause::ClocksDisagree),
             Self::DuplicateProcess { .. }
             | Self::OtherCluster { .. }
             | Self::Starting

@@ -46,6 +46,7 @@ pub fn node_wide_reason(control: &Control) -> Option<NotServingReason> {
             (!is_member).then_some(NotServingReason::NotMember { node, epoch: document.epoch })
         })
         .or_else(|| is_starting(control, document).then_some(NotServingReason::Starting))
+        .or_else(|| control.is_time_disputed().then_some(NotServingReason::ClocksDisagree))
         .or_else(|| {
             (control.replica.generation().current() == 0).then_some(NotServingReason::NoGeneration)
         })

@@ -65,13 +65,18 @@ async fn measure(control: &Control, document: &Document) {
     state.record(began_ms, peers.into_keys().map(|node| (node, answers.contains_key(&node))));
 
     let (own, last) = (clock.wall_origin(), clock.time());
-    let time = last.after(&Round {
+    let round = Round {
         members: document.members.len(),
         own,
         is_member: document.members.contains_key(&me),
         samples: &Vec::from_iter(answers.values().copied()),
         has_waited: state.has_waited,
-    });
+    };
+    let time = last.after(&round);
+    // A dispute does not end because the other side has fallen silent.
+    if !answers.is_empty() {
+        state.is_disputed = round.is_disputed();
+    }
     clock.set(time);
     if let Some(step_us) = last.error_of_own(time.origin).filter(|_| last.is_agreed) {
         tracing::warn!(step_ms = step_us / 1_000, "cluster time jumped to the members' clocks");

@@ -16,6 +16,8 @@ pub struct Timekeeping {
     first_round_ms: Option<u64>,
     /// Whether the last round began after [`STARTUP_WAIT_MS`].
     pub(super) has_waited: bool,
+    /// Whether the last clocks that answered were too far apart to start from.
+    pub(super) is_disputed: bool,
     /// For each member that is up, when the wait for its first answer ends.
     awaited_until_ms: BTreeMap<NodeId, u64>,
     /// Whether the node served before its cluster had cluster time. It does not stop for the raise.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use hyper::Method;
 use kvasir::planted::Planted;
-use kvasir_admin_api::Status;
+use kvasir_admin_api::{Status, Verdict};
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::{NetworkConditions, run, seeds};
 use rand::rngs::SmallRng;
@@ -155,18 +155,54 @@ fn restarted_node_takes_the_time_of_its_only_peer() {
 }
 
 #[test]
-fn restarted_majority_takes_its_earliest_clock() {
+fn restarted_majority_takes_the_earliest_of_its_close_clocks() {
     run(async {
         let mut database = cluster(3, &[]).await;
         assert_eq!(database.command(0, "SET lock first NX PX 60000").await, "OK");
         database.crash(1, Crash::DropAll).await;
         restart(&mut database, 0, 0).await;
-        restart(&mut database, 2, HOUR_MS).await;
+        restart(&mut database, 2, 1_500).await;
         database.wait_until_ready(0).await;
         database.wait_until_ready(2).await;
         assert_time(&database, 2, 0).await;
         assert_eq!(database.command(2, "SET lock second NX PX 60000").await, "");
     });
+}
+
+#[test]
+fn restarted_nodes_with_distant_clocks_wait_for_a_third_or_a_correction() {
+    for (hosts, skew_ms, is_corrected) in
+        [(3, -HOUR_MS, false), (3, HOUR_MS, true), (5, -HOUR_MS, false)]
+    {
+        run(async {
+            let mut database = cluster(hosts, &[]).await;
+            for host in 2..hosts {
+                database.crash(host, Crash::DropAll).await;
+            }
+            restart(&mut database, 0, 0).await;
+            restart(&mut database, 1, skew_ms).await;
+            sleep_secs(15).await;
+            for host in [0, 1] {
+                let refused = database.http(host, Method::PUT, "/v1/kv/b/k?ttl=30m", "v").await;
+                assert!(refused.text().contains("disagree about the time"), "{}", refused.text());
+                let unfit = r#"kvasir_node_unfit{reason="clocks_disagree"}"#;
+                assert_eq!(database.metric(host, unfit).await, 1.0);
+                let status = status(&database, host).await;
+                assert_ne!(status.safety.verdict, Verdict::Degraded);
+                assert!(status.next.expect("advice").text.contains("synchronize the clocks"));
+            }
+            match is_corrected {
+                true => database.set_clock_skew(1, 0),
+                false => database.start(2),
+            }
+            sleep_secs(15).await;
+            for host in [0, 1] {
+                assert_time(&database, host, 0).await;
+                let stored = database.http(host, Method::PUT, "/v1/kv/b/k?ttl=30m", "v").await;
+                assert_eq!(stored.status, 204, "{}", stored.text());
+            }
+        });
+    }
 }
 
 #[test]

@@ -140,6 +140,7 @@ fn node_warnings(status: &Status) -> Vec<String> {
                 "needs a rebuild because its volume was rolled back or lost its data"
             }
             NotServingCause::NotMember => "is not a member",
+            NotServingCause::ClocksDisagree => "cannot tell which clock is right",
         };
         parts.push(format!(
             "  node {} is running but not serving data: it {reason}",

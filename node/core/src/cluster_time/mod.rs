@@ -7,7 +7,9 @@
 //!   that is the median. A member that does not answer counts as content with the last time.
 //! - Fewer than three clocks have no median, unless they are all. The last cluster time is kept.
 //! - A node that has started adopts a peer's cluster time, or failing that the earliest clock of a
-//!   majority. Until then it goes by the earliest clock that it has seen, which expires the least.
+//!   majority whose clocks are close. Until then it goes by most of the clocks that answer. If those
+//!   are far apart, the time is *disputed*: the earliest would shorten new TTLs, and the latest old
+//!   ones.
 //!
 //! Every clock is expressed by its *origin*: what it showed when this node's monotonic clock showed
 //! zero. An origin is constant until its clock is set. All values are in microseconds.
@@ -20,6 +22,9 @@ use serde::{Deserialize, Serialize};
 
 /// A clock counts as wrong if it is further than this from the cluster time.
 pub const TOLERANCE_US: i64 = 500_000;
+/// Clocks that are further apart than this dispute the time. A clock that has just been read from
+/// the hardware may be a second off.
+pub const DISPUTE_US: i64 = 2_000_000;
 /// How far a received timestamp may advance a node beyond the cluster time. It allows for the
 /// errors of two nodes' measurements.
 pub const LEAD_MAX_MS: u64 = 250;
@@ -66,6 +71,10 @@ impl Bounds {
     /// show, so that is `own` if possible.
     fn estimate(self, own: i64) -> i64 {
         if self.contains(own) { own } else { self.earliest.midpoint(self.latest) }
+    }
+
+    fn is_narrow(self) -> bool {
+        self.latest - self.earliest <= DISPUTE_US
     }
 
     fn narrowed_to(self, own: i64) -> Self {
@@ -121,19 +130,25 @@ impl Round<'_> {
         self.samples.iter().filter_map(Sample::cluster)
     }
 
-    /// Returns the range outside of which a majority of the members calls a time too early or too
-    /// late. Returns `None` without the clocks of a majority.
-    fn median(&self, clocks: &[Bounds]) -> Option<Bounds> {
-        let mut earliest = Vec::from_iter(clocks.iter().map(|clock| clock.earliest));
-        let mut latest = Vec::from_iter(clocks.iter().map(|clock| clock.latest));
-        earliest.sort_unstable_by(|a, b| b.cmp(a));
-        latest.sort_unstable();
-        let last_of_majority = self.members / 2;
-        Some(Bounds {
-            earliest: *earliest.get(last_of_majority)?,
-            latest: *latest.get(last_of_majority)?,
-        })
+    fn estimates(&self) -> Vec<Bounds> {
+        self.clocks().into_iter().map(|clock| Bounds::exactly(clock.estimate(self.own))).collect()
     }
+
+    /// Whether no time is close to most of the clocks that have answered.
+    pub fn is_disputed(&self) -> bool {
+        let clocks = self.estimates();
+        median(&clocks, clocks.len()).is_some_and(|range| !range.is_narrow())
+    }
+}
+
+/// Returns the range outside of which a majority of `voters` calls a time too early or too late.
+/// Returns `None` without the clocks of a majority.
+fn median(clocks: &[Bounds], voters: usize) -> Option<Bounds> {
+    let mut earliest = Vec::from_iter(clocks.iter().map(|clock| clock.earliest));
+    let mut latest = Vec::from_iter(clocks.iter().map(|clock| clock.latest));
+    earliest.sort_unstable_by(|a, b| b.cmp(a));
+    latest.sort_unstable();
+    Some(Bounds { earliest: *earliest.get(voters / 2)?, latest: *latest.get(voters / 2)? })
 }
 
 /// One node's cluster time.
@@ -154,8 +169,10 @@ impl ClusterTime {
     #[must_use]
     pub fn after(self, round: &Round<'_>) -> Self {
         let clocks = round.clocks();
-        let last = if self.is_agreed { self } else { self.adopt(round, &clocks) };
-        let Some(median) = round.median(&clocks).filter(|_| last.is_agreed) else { return last };
+        let last = if self.is_agreed { self } else { self.adopt(round) };
+        let Some(median) = median(&clocks, round.members).filter(|_| last.is_agreed) else {
+            return last;
+        };
         let mut origin = last.origin.max(median.earliest).min(median.latest);
         if clocks.len() < round.members.min(3) {
             // The clocks only choose between this node's cluster time and its peer's. Those differ
@@ -168,19 +185,21 @@ impl ClusterTime {
         Self { origin, is_agreed: true }
     }
 
-    fn adopt(self, round: &Round<'_>, clocks: &[Bounds]) -> Self {
+    fn adopt(self, round: &Round<'_>) -> Self {
         let mut times = Vec::from_iter(round.cluster_times().map(|time| time.estimate(round.own)));
         times.sort_unstable();
         if let Some(origin) = times.get(times.len().saturating_sub(1) / 2) {
             return Self { origin: *origin, is_agreed: true };
         }
-        let earliest = clocks.iter().map(|clock| clock.estimate(round.own)).min();
-        let needed = if round.has_waited { round.members / 2 + 1 } else { round.members };
-        match earliest {
-            Some(origin) if clocks.len() >= needed => Self { origin, is_agreed: true },
-            Some(origin) if !round.samples.is_empty() => Self::start(origin.min(self.origin)),
-            _ => self,
+        let clocks = round.estimates();
+        // If all have answered, waiting would bring nothing more.
+        let is_final =
+            |range: &Bounds| clocks.len() == round.members || round.has_waited && range.is_narrow();
+        if let Some(range) = median(&clocks, round.members).filter(is_final) {
+            return Self { origin: range.earliest, is_agreed: true };
         }
+        let most = median(&clocks, clocks.len()).filter(|_| !round.samples.is_empty());
+        most.map_or(self, |range| Self::start(range.earliest))
     }
 
     /// Returns how far the clock with this origin is ahead, or behind if negative, if it is wrong.

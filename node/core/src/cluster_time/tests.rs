@@ -37,17 +37,30 @@ fn started(round: &Round<'_>) -> (i64, bool) {
 fn restarted_node_adopts_a_peers_time_or_the_earliest_clock() {
     assert_eq!(started(&round(3, HOUR, &[sample(-HOUR, Some(0))])), (0, true));
     assert_eq!(started(&round(5, -HOUR, &[sample(0, Some(0))])), (0, true));
-    assert_eq!(started(&round(3, HOUR, &[sample(0, None)])), (0, true));
+    assert_eq!(started(&round(3, SECOND, &[sample(0, None)])), (0, true));
     assert_eq!(started(&round(3, -HOUR, &[sample(0, None), sample(0, None)])), (0, true));
-    assert_eq!(started(&round(5, HOUR, &[sample(0, None)])), (0, false), "no majority");
+    assert_eq!(started(&round(5, SECOND, &[sample(0, None)])), (0, false), "no majority");
+    assert_eq!(started(&round(5, -HOUR, &[sample(0, None), sample(0, None)])), (0, false));
+    assert_eq!(started(&round(2, HOUR, &[sample(0, None)])), (0, true), "all have answered");
     assert_eq!(started(&round(3, HOUR, &[])), (HOUR, false));
     assert_eq!(started(&round(1, HOUR, &[])), (HOUR, true));
 }
 
 #[test]
+fn two_distant_clocks_dispute_the_time() {
+    let samples = [sample(0, None)];
+    for (members, own) in [(3, HOUR), (3, -HOUR), (5, -HOUR)] {
+        let round = round(members, own, &samples);
+        assert!(round.is_disputed() && !started(&round).1, "{round:?}");
+    }
+    assert!(!round(3, SECOND, &samples).is_disputed());
+    assert!(!round(3, 0, &[delayed(0, None, (5_000_000, 0))]).is_disputed());
+}
+
+#[test]
 fn starting_majority_first_waits_for_the_other_members() {
     let samples = [sample(0, None)];
-    assert!(!started(&Round { has_waited: false, ..round(3, -HOUR, &samples) }).1);
+    assert!(!started(&Round { has_waited: false, ..round(3, 0, &samples) }).1);
 }
 
 #[test]
@@ -138,7 +151,7 @@ proptest! {
     }
 
     #[test]
-    fn agreed_first_time_is_not_ahead_with_a_wrong_minority(
+    fn agreed_first_time_is_close_and_not_ahead_with_a_wrong_minority(
         count in 1..=9_usize,
         first_wrong in 0..9_usize,
         members in members(0),
@@ -148,8 +161,10 @@ proptest! {
         let peers = (1..count).filter(|peer| members[*peer].1);
         let samples = Vec::from_iter(peers.map(|peer| sample(error(peer), None)));
         let (ahead, is_agreed) = started(&round(count, error(0), &samples));
-        prop_assert_eq!(is_agreed, samples.len() >= count / 2);
-        prop_assert!(ahead <= 0 || !is_agreed);
+        let answers = |member: &usize| *member == 0 || members[*member].1;
+        let right = (0..count).filter(answers).filter(|member| !is_wrong(*member)).count();
+        prop_assert!(is_agreed || right <= count / 2);
+        prop_assert!((-DISPUTE_US..=0).contains(&ahead) || !is_agreed);
     }
 
     #[test]

@@ -35,6 +35,8 @@ pub enum NotServingCause {
     NeedsRebuild,
     /// It is not listed in its newest cluster document.
     NotMember,
+    /// It has no cluster time, and the clocks that it reaches are far apart. From feature level 10.
+    ClocksDisagree,
 }
 
 /// State that is usually equal on many members, so a list carries each distinct value only once.
