@@ -151,16 +151,18 @@ onPage("JSON, collections and counters are shown as what they are", async (page)
   }
   await page.show(keyView("redis-0", "zset"));
   await shows(page, ".stored", "a = 1.5");
+  // Only a database at local levels stores increments.
+  await fetch(`${cluster.http(0)}/v1/buckets/redis-9`, { method: "PUT", body: '{"mode": "redis", "r": "local_quorum", "w": "local_quorum"}' });
   const redis = connect(cluster.redisPort, "127.0.0.1");
-  for (const command of ["INCRBY visits 5", "HSET user visits 1", "HINCRBY user visits 4"]) {
+  for (const command of ["SELECT 9", "INCRBY visits 5", "HSET user visits 1", "HINCRBY user visits 4"]) {
     redis.write(`${command}\r\n`);
     await once(redis, "data");
   }
   redis.destroy();
-  await page.show(keyView("redis-0", "visits"));
+  await page.show(keyView("redis-9", "visits"));
   await shows(page, ".card", /5WrittenNot recorded/);
   await shows(page, ".stored", "increments that add up to 5");
-  await page.show(keyView("redis-0", "user"));
+  await page.show(keyView("redis-9", "user"));
   await shows(page, ".stored", /visits = 1plus increments of 4/);
   await page.show(keyView("default", "absent"));
   await shows(page, ".notice", "This key has no value");
