@@ -16,7 +16,6 @@ use crate::failure::{Exit, Failure};
 use crate::import::line::EXPIRES_MAX_MS;
 use crate::import::line::{ImportValue, Pair};
 use crate::import::send::put;
-use crate::now_ms;
 use crate::values::path;
 
 /// A batch is closed at this many puts, or this many bytes of values.
@@ -86,7 +85,7 @@ impl RestoreSender<'_> {
             let Some((bucket, pair)) = self.select_bucket(pair) else { continue };
             let (value_bytes, mut kept) = (pair.value_bytes() as u64, false);
             for value in pair.values {
-                if value.expires_ms.is_some_and(|at| at <= now_ms()) {
+                if self.client.has_expired(value.expires_ms) {
                     continue;
                 }
                 // Clamp the expiry to the HTTP API's limit, which Redis commands can exceed, for
@@ -201,7 +200,7 @@ impl RestoreSender<'_> {
         let target = path(bucket, key) + "?w=quorum";
         let retry_header = self.is_retry.then(|| ("x-kvasir-repeats", "true".to_owned()));
         let headers: Vec<_> = retry_header.into_iter().collect();
-        let Some(request) = put(&target, &headers, value) else { return Ok(()) };
+        let request = put(&target, &headers, value);
         let lag_deadline = Instant::now() + LAG_TIMEOUT;
         loop {
             let reply = self.client.send(&request).await?;

@@ -1,6 +1,7 @@
 //! The command line's client: the failover of `kvasir-client`, with the CLI's way to send tokens
 //! and its error messages.
 
+mod date;
 mod long_attempts;
 
 use std::cell::Cell;
@@ -66,6 +67,8 @@ pub struct Client {
     limits: RequestLimits,
     /// The ID of the restore lock to send with each request.
     restore: Cell<Option<u64>>,
+    /// The `Date` of the last successful response in Unix milliseconds, and when it arrived.
+    date: Cell<Option<(u64, Instant)>>,
     /// Whether output is for programs, so that text in responses is not sanitized.
     raw_output: bool,
     /// The option that names the servers, for error messages.
@@ -131,7 +134,8 @@ impl Client {
             let connections = connect(&address);
             (address, Server { connections, bearer: None, wants_token: Cell::new(false) })
         }));
-        Self { failover, limits, restore: Cell::new(None), raw_output: false, option_name }
+        let (restore, date) = (Cell::new(None), Cell::new(None));
+        Self { failover, limits, restore, date, raw_output: false, option_name }
     }
 
     /// Sets the trusted CAs and client certificate. Fails if a server uses TLS but `tls` is `None`.
@@ -197,6 +201,17 @@ impl Client {
         self.failover.server_count()
     }
 
+    /// Returns the cluster time in Unix milliseconds, or `None` until a response has told it. It
+    /// may be a second behind, because `Date` has whole seconds, but it is never ahead.
+    pub fn cluster_time_ms(&self) -> Option<u64> {
+        self.date.get().map(|(ms, arrived)| ms + arrived.elapsed().as_millis() as u64)
+    }
+
+    /// Returns whether an expiry time has certainly passed. If in doubt, the node decides.
+    pub fn has_expired(&self, expires_ms: Option<u64>) -> bool {
+        expires_ms.zip(self.cluster_time_ms()).is_some_and(|(at_ms, now_ms)| at_ms <= now_ms)
+    }
+
     /// Returns the timeout to pass to a server: 90% of one attempt. The rest leaves time to connect
     /// and to receive the server's timeout error, which is more informative than a local one.
     pub fn server_timeout(&self) -> Duration {
@@ -225,7 +240,13 @@ impl Client {
             self.failover.send(request, limits, first).await
         })
         .await;
-        reply.map_err(|failure| self.explain(&request, &failure))
+        let reply = reply.map_err(|failure| self.explain(&request, &failure))?;
+        // An error may come from a node that is starting and does not know the cluster time yet.
+        if let Some(ms) = reply.header("date").filter(|_| reply.status < 400).and_then(date::parse)
+        {
+            self.date.set(Some((ms, Instant::now())));
+        }
+        Ok(reply)
     }
 
     fn explain(&self, request: &ApiRequest, failure: &NoResponse) -> Failure {

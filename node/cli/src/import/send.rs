@@ -11,7 +11,6 @@ use super::acks::WriteAck;
 use super::line::{ImportValue, Pair};
 use crate::client::{ApiRequest, Client, Reply, RetryPolicy};
 use crate::failure::Failure;
-use crate::now_ms;
 use crate::values::{QueryString, path};
 
 /// Maximum bytes of keys and values in flight.
@@ -89,10 +88,11 @@ impl Sender {
         let is_beyond_limits =
             pair.values.len() > SIBLINGS_MAX || pair.value_bytes() > VALUE_HARD_MAX_BYTES;
         for value in pair.values {
-            let Some(request) = put(&format!("{path}{}", self.put_query), &headers, value) else {
+            if self.client.has_expired(value.expires_ms) {
                 expired += 1;
                 continue;
-            };
+            }
+            let request = put(&format!("{path}{}", self.put_query), &headers, value);
             let reply = self.client.send_from(first, &request).await?;
             if !matches!(reply.status, 200 | 204) {
                 let mut failure = Failure::from(&reply);
@@ -117,31 +117,24 @@ impl Sender {
         value: ImportValue,
         ttl_ms: Option<u64>,
     ) -> Result<Option<Reply>, Failure> {
+        if ttl_ms == Some(0) {
+            return Ok(None);
+        }
         let ttl = ttl_ms.map(|ms| format!("&ttl={ms}ms")).unwrap_or_default();
         let target = format!("{}{}{ttl}", path(&self.bucket, key), self.put_query);
-        let Some(request) = put(&target, &[], value).filter(|_| ttl_ms != Some(0)) else {
-            return Ok(None);
-        };
+        let request = put(&target, &[], value);
         self.client.send_from(self.first_server(number), &request).await.map(Some)
     }
 }
 
-/// Builds the request that stores a value, or returns `None` if it has expired. `target` must
-/// already have a query string.
-pub fn put(
-    target: &str,
-    headers: &[(&'static str, String)],
-    value: ImportValue,
-) -> Option<ApiRequest> {
+/// Builds the request that stores a value. `target` must already have a query string.
+pub fn put(target: &str, headers: &[(&'static str, String)], value: ImportValue) -> ApiRequest {
     let mut target = target.to_owned();
     if let Some(expires_ms) = value.expires_ms {
-        if expires_ms <= now_ms() {
-            return None;
-        }
         target += &format!("&expires_ms={expires_ms}");
     }
     let mut headers = headers.to_vec();
     headers.extend(value.content_type.map(|kind| ("content-type", kind)));
     let (method, retry) = (Method::PUT, RetryPolicy::Always);
-    Some(ApiRequest { method, target, headers, body: value.bytes, retry })
+    ApiRequest { method, target, headers, body: value.bytes, retry }
 }

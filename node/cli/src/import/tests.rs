@@ -29,6 +29,8 @@ struct FakeServer {
     loses_after: Cell<Option<u32>>,
     losses: Cell<u64>,
     cluster: Cell<u8>,
+    /// The cluster time.
+    time_ms: Cell<u64>,
 }
 
 impl FakeServer {
@@ -51,7 +53,8 @@ impl FakeServer {
             "cluster": {"id": id, "name": "c"}, "defaults": BucketSettings::default(),
         });
         let body = body.to_string();
-        format!("HTTP/1.1 200 X\r\ncontent-length: {}\r\n\r\n{body}", body.len())
+        let date = kvasir_core::date::http_date(self.time_ms.get());
+        format!("HTTP/1.1 200 X\r\ndate: {date}\r\ncontent-length: {}\r\n\r\n{body}", body.len())
     }
 
     async fn serve_connection(self: Rc<Self>, stream: TcpStream) {
@@ -172,6 +175,23 @@ fn import_reports_rejected_line_and_resumes_there() {
         assert_complete(&server.stored);
         assert!(!state::default_path(&file).exists());
     });
+}
+
+#[test]
+fn import_skips_only_values_that_have_expired_by_the_cluster_time() {
+    // This machine's clock is far ahead of the first cluster, and far behind the second.
+    for time_ms in [1_000_000_000_000, 9_000_000_000_000] {
+        run(async {
+            let (dir, server) = (tempfile::tempdir().unwrap(), Rc::new(FakeServer::default()));
+            server.time_ms.set(time_ms);
+            let (file, url) = (dir.path().join("keys.ndjson"), server.clone().serve().await);
+            let line = |key, at| format!(r#"{{"key":"{key}","value":"v","expires_ms":{at}}}"#);
+            let lines = [line("dead", time_ms), line("live", time_ms + 600_000)];
+            std::fs::write(&file, lines.join("\n")).unwrap();
+            assert_eq!(start(&file, &url, &[]).await, Ok(Exit::Ok));
+            assert_eq!(Vec::from_iter(server.stored.take().into_keys()), ["/v1/kv/default/live"]);
+        });
+    }
 }
 
 #[test]

@@ -293,7 +293,8 @@ async fn store(
             ttl.map(|(ms, read_at)| ms.saturating_sub(read_at.elapsed().as_millis() as u64));
         let (ttl_ms, expires_ms) = match remaining_ms {
             Some(ms) if ms > TTL_MAX_SECONDS * 1_000 => {
-                (None, Some(now_ms().saturating_add(ms).min(EXPIRES_MAX_MS)))
+                let now_ms = sender.client.cluster_time_ms().unwrap_or_else(now_ms);
+                (None, Some(now_ms.saturating_add(ms).min(EXPIRES_MAX_MS)))
             }
             remaining_ms => (remaining_ms, None),
         };
