@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use kvasir_admin_api::BucketList;
+use kvasir_core::date::rfc3339;
 
 use super::catalog::{self, Catalog};
 use super::create::{PAGE_KEYS, bucket_filters, part_query};
@@ -18,11 +19,11 @@ use super::data_file::FILE_BYTES;
 use super::destination::Destination;
 use super::file_age::AgeLimit;
 use super::manifest::{self, BACKUPS, Chunk, FORMAT, Manifest, NamedManifest, UNFINISHED};
+use super::report::Report;
 use super::survivors::Survivors;
-use super::{Create, ReadLevel, retention};
+use super::{Create, ReadLevel, cluster_time_ms, retention};
 use crate::client::Client;
 use crate::failure::Failure;
-use crate::now_ms;
 use crate::output;
 use crate::pages::{RingPart, conditional_page};
 
@@ -32,6 +33,8 @@ pub const PARTS_MAX: u32 = 1 << 16;
 const LINE_OVERHEAD_BYTES: u64 = 100;
 /// Maximum age of an interrupted backup that is resumed without `--run`.
 const RESUME_WINDOW_MS: u64 = 3_600_000;
+/// A backup that must be dated further ahead than this causes a warning.
+const AHEAD_WARNING_MS: u64 = 60_000;
 
 pub struct PriorWork {
     /// Parts from earlier runs by bucket and part index, reusable if their data is unchanged.
@@ -53,11 +56,31 @@ impl PriorWork {
     }
 }
 
-pub fn new_manifest(arguments: &Create, cluster: BucketList) -> Manifest {
+/// Returns the start time of a new backup: the cluster time, or just after the latest backup at the
+/// destination. Retention and restores take the order of backups from these times.
+pub async fn start_time(
+    (client, destination): (&Client, &Destination),
+    report: &mut Report,
+) -> Result<u64, Failure> {
+    let now_ms = cluster_time_ms(client);
+    let mut all = Catalog::load(destination, UNFINISHED).await?.valid;
+    all.extend(Catalog::load(destination, BACKUPS).await?.valid);
+    let latest = all.into_iter().max_by_key(|backup| backup.manifest.started_ms);
+    let Some(NamedManifest { name, manifest }) = latest else { return Ok(now_ms) };
+    if manifest.started_ms > now_ms + AHEAD_WARNING_MS {
+        report.warn(format!(
+            "backup {name} is dated in the future, so this one is dated after it, although the \
+             cluster time is {}",
+            rfc3339(now_ms)
+        ));
+    }
+    Ok(now_ms.max(manifest.started_ms.saturating_add(1)))
+}
+
+pub fn new_manifest(arguments: &Create, cluster: BucketList, started_ms: u64) -> Manifest {
     let mut only = arguments.buckets.clone();
     only.sort();
     only.dedup();
-    let now_ms = now_ms();
     Manifest {
         format: FORMAT,
         id: format!("{:016x}", rand::random::<u64>()),
@@ -68,8 +91,8 @@ pub fn new_manifest(arguments: &Create, cluster: BucketList) -> Manifest {
             ReadLevel::Quorum => Survivors::default(),
             ReadLevel::One => Survivors(cluster.owners_up),
         },
-        started_ms: now_ms,
-        saved_ms: now_ms,
+        started_ms,
+        saved_ms: started_ms,
         keep_until_ms: None,
         fence_floor_us: cluster.fence_floor_us,
         only,
@@ -151,11 +174,14 @@ async fn choose_part_count(
 
 /// Returns whether `new` may resume `interrupted`, given the last complete backup's start time.
 fn can_resume(interrupted: &Manifest, new: &Manifest, last_complete_ms: u64) -> bool {
-    let is_recent = new.started_ms.saturating_sub(interrupted.started_ms) <= RESUME_WINDOW_MS;
+    // A start time may be ahead of the cluster time, so `saved_ms` tells the present, and both times
+    // of the interrupted backup must be near it.
+    let is_near = |ms: u64| new.saved_ms.abs_diff(ms) <= RESUME_WINDOW_MS;
+    let is_recent = is_near(interrupted.started_ms) && is_near(interrupted.saved_ms);
     interrupted.run == new.run
         && interrupted.started_ms > last_complete_ms
         && !interrupted.chunks.is_empty()
-        && !retention::is_stale(interrupted.saved_ms, new.started_ms)
+        && !retention::is_stale(interrupted.saved_ms, new.saved_ms)
         && (new.run.is_some() || is_recent)
 }
 
@@ -234,6 +260,11 @@ mod tests {
         assert!(can_resume(&manifest_at(1_000, Some("a")), &manifest_at(late, Some("a")), 0));
         assert!(!can_resume(&manifest_at(1_000, Some("a")), &manifest_at(soon, Some("b")), 0));
         assert!(!can_resume(&manifest_at(1_000, Some("a")), &manifest_at(soon, None), 0));
+        for (started_ms, now_ms) in [(late, 0), (late, late)] {
+            let dated_ahead = Manifest { saved_ms: 0, ..manifest_at(started_ms, None) };
+            let new = Manifest { saved_ms: now_ms, ..manifest_at(started_ms + 1, None) };
+            assert!(!can_resume(&dated_ahead, &new, 0), "its start time does not tell its age");
+        }
         let empty = Manifest { chunks: Vec::new(), ..manifest_at(1_000, None) };
         assert!(
             !can_resume(&empty, &manifest_at(soon, None), 0),

@@ -17,14 +17,16 @@ use kvasir_admin_api::BucketList;
 use kvasir_core::date::rfc3339;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::begin::{PriorWork, begin, new_manifest};
+use super::begin::{PriorWork, begin, new_manifest, start_time};
 use super::catalog::Catalog;
 use super::data_file::{DataFileWriter, fetch};
 use super::destination::Destination;
 use super::manifest::{self, BACKUPS, Chunk, DATA, DataFile, Manifest, UNFINISHED};
 use super::report::Report;
 use super::survivors::Survivors;
-use super::{Create, ReadLevel, fetch_cluster_state, interrupted, interruptible, retention};
+use super::{
+    Create, ReadLevel, cluster_time_ms, fetch_cluster_state, interrupted, interruptible, retention,
+};
 use crate::client::Client;
 use crate::failure::{Exit, Failure};
 use crate::now_ms;
@@ -75,7 +77,8 @@ pub async fn write(
     let mut stop = std::pin::pin!(stop);
     let cluster = interruptible(&mut stop, fetch_cluster_state(client)).await?;
     refuse_during_restore(&cluster, &arguments.buckets)?;
-    let mut manifest = new_manifest(arguments, cluster);
+    let started_ms = interruptible(&mut stop, start_time((client, destination), report)).await?;
+    let mut manifest = new_manifest(arguments, cluster, started_ms);
     let outcome =
         interruptible(&mut stop, copy(arguments, (client, destination), &mut manifest)).await;
     let name = manifest.name();
@@ -87,7 +90,7 @@ pub async fn write(
         let cleanup = async {
             match manifest.chunks.is_empty() {
                 true => retention::remove(destination, UNFINISHED, &name, None).await,
-                false => save(destination, &mut manifest).await.map(drop),
+                false => save((client, destination), &mut manifest).await.map(drop),
             }
         };
         // Ignore errors: if the destination itself failed, the last saved progress is still valid.
@@ -96,7 +99,7 @@ pub async fn write(
     let prior_work = outcome.map_err(|failure| explain_quorum(failure, arguments.r))?;
     manifest.survivors.warnings().into_iter().for_each(|warning| report.warn(warning));
     manifest.chunks.sort_by_key(Chunk::key);
-    manifest.saved_ms = now_ms();
+    manifest.saved_ms = cluster_time_ms(client).max(manifest.started_ms);
     destination.put(&manifest::path(BACKUPS, &name), manifest::seal(&manifest)).await?;
     destination.delete(&manifest::path(UNFINISHED, &name)).await?;
     for bucket in &manifest.only {
@@ -107,7 +110,7 @@ pub async fn write(
         }
     }
     prior_work.remove_resumed(destination).await?;
-    interruptible(stop, prune(destination, &manifest, arguments.keep, report)).await
+    interruptible(stop, prune((client, destination), &manifest, arguments.keep, report)).await
 }
 
 /// Replaces the node's hint for a lost quorum, which suggests HTTP parameters, with CLI advice.
@@ -146,7 +149,7 @@ async fn copy(
     (client, destination): (&Client, &Destination),
     manifest: &mut Manifest,
 ) -> Result<PriorWork, Failure> {
-    save(destination, manifest).await?;
+    save((client, destination), manifest).await?;
     let prior = begin(arguments, (client, destination), manifest).await?;
     let run = BackupRun {
         client,
@@ -198,7 +201,7 @@ async fn check_present(destination: &Destination, manifest: &Manifest) -> Result
 
 /// Applies `--keep`, and deletes the files left by removed backups.
 async fn prune(
-    destination: &Destination,
+    (client, destination): (&Client, &Destination),
     created: &Manifest,
     keep: Option<u32>,
     report: &mut Report,
@@ -219,13 +222,16 @@ async fn prune(
             report.removed.get_or_insert_default().push(name);
         }
     }
-    retention::sweep(destination, now_ms()).await
+    retention::sweep(destination, cluster_time_ms(client)).await
 }
 
 /// Saves progress, and returns when the next save is due.
-async fn save(destination: &Destination, manifest: &mut Manifest) -> Result<Instant, Failure> {
+async fn save(
+    (client, destination): (&Client, &Destination),
+    manifest: &mut Manifest,
+) -> Result<Instant, Failure> {
     let started = Instant::now();
-    manifest.saved_ms = now_ms();
+    manifest.saved_ms = cluster_time_ms(client);
     destination
         .put(&manifest::path(UNFINISHED, &manifest.name()), manifest::seal(manifest))
         .await?;
@@ -298,7 +304,7 @@ impl BackupRun<'_> {
                     let keys = output::grouped(self.keys.get());
                     progress.show(done / total as f64, started.elapsed(), || format!("{keys} keys"));
                     if Instant::now() >= next_save {
-                        next_save = save(self.destination, manifest).await?;
+                        next_save = save((self.client, self.destination), manifest).await?;
                     }
                 }
                 chunk = chunks.next() => {

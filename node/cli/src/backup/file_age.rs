@@ -14,7 +14,7 @@ use crate::failure::Failure;
 
 /// The earliest times at which a reusable file was written.
 pub struct AgeLimit {
-    /// By this machine's clock, as the start of a backup's name.
+    /// By the cluster time, as the start of a backup's name.
     name: String,
     /// By the storage's clock.
     stored_ms: Option<i64>,

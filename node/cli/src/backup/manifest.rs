@@ -49,8 +49,10 @@ pub struct Manifest {
     /// Non-empty if the backup was read without a quorum, so acknowledged writes may be missing.
     #[serde(default, skip_serializing_if = "Survivors::is_empty")]
     pub survivors: Survivors,
-    /// The backup contains every write that a quorum acknowledged before this Unix time.
+    /// The backup contains every write that a quorum acknowledged before this cluster time, unless
+    /// the time was moved ahead so that the backup sorts after an earlier one.
     pub started_ms: u64,
+    /// The cluster time of the last progress.
     pub saved_ms: u64,
     /// Set on a removed manifest whose process may still be running, to keep its files until then.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -288,7 +288,9 @@ async fn delete(arguments: &Delete) -> Result<Exit, Failure> {
     for (folder, name) in found {
         retention::remove(&destination, folder, name, None).await?;
     }
-    retention::sweep(&destination, now_ms()).await?;
+    // This command has no cluster to tell the time. With a clock that is ahead, it would take a
+    // running backup for dead, so it leaves all that depends on the time to the next backup.
+    retention::sweep(&destination, 0).await?;
     output::print_line(&format!("removed {}", arguments.names.join(", ")))?;
     Ok(Exit::Ok)
 }
@@ -318,6 +320,12 @@ async fn interruptible<T>(
         () = stop => Err(Failure::error("the command was interrupted", "run it again to resume")),
         done = work => done,
     }
+}
+
+/// Returns the time that backups go by. This machine's clock counts only if the responses have no
+/// `Date`, which every node sends.
+fn cluster_time_ms(client: &Client) -> u64 {
+    client.cluster_time_ms().unwrap_or_else(now_ms)
 }
 
 /// Fetches the cluster's ID, bucket settings and restore locks.

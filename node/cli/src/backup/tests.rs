@@ -22,8 +22,10 @@ use crate::servers;
 const PARTS: u32 = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// A node that holds one key in each part of the ring.
-struct FakeNode;
+/// A node that holds one key in each part of the ring, and accepts every batch of one put.
+struct FakeNode {
+    time_ms: u64,
+}
 
 impl Exchange for FakeNode {
     fn exchange(
@@ -37,6 +39,7 @@ impl Exchange for FakeNode {
         let not_modified =
             request.headers().get("if-none-match").is_some_and(|tag| tag == state.as_str());
         let body = match part {
+            None if target.starts_with("/v1/batch") => serde_json::json!([{ "status": 204 }]),
             None => {
                 let defaults = kvasir_core::ring::BucketSettings::default();
                 let id = kvasir_core::id::ClusterId::from_bytes([1; 16]);
@@ -50,6 +53,7 @@ impl Exchange for FakeNode {
         };
         let response =
             Response::builder().status(if not_modified { 304 } else { 200 }).header("etag", state);
+        let response = response.header("date", kvasir_core::date::http_date(self.time_ms));
         let response = response.body(Bytes::from(body.to_string())).unwrap();
         Box::pin(async move { Ok(response) })
     }
@@ -66,13 +70,26 @@ async fn create_in(destination: &Destination) -> Result<(), Failure> {
 }
 
 async fn create_with(destination: &Destination, options: &str) -> Result<(), Failure> {
-    let line = format!("create unused --parts {PARTS} --parallel 1 {options}");
-    let arguments = CommandLine::parse_from(line.split_whitespace()).create;
+    create_at(destination, options, now_ms()).await.map(drop)
+}
+
+fn client_at(time_ms: u64) -> Client {
     let limits = RequestLimits { total: TIMEOUT, attempt: TIMEOUT, tries: 1 };
     let servers = servers::parse("--server", "node:1", 1).unwrap();
-    let client = Client::with_transport("--server", servers, limits, |_| Box::new(FakeNode));
-    let never = std::future::pending();
-    create::write(&arguments, (&client, destination), never, &mut Report::default()).await
+    Client::with_transport("--server", servers, limits, |_| Box::new(FakeNode { time_ms }))
+}
+
+/// Backs up a cluster whose time is `time_ms`.
+async fn create_at(
+    destination: &Destination,
+    options: &str,
+    time_ms: u64,
+) -> Result<Report, Failure> {
+    let line = format!("create unused --parts {PARTS} --parallel 1 {options}");
+    let arguments = CommandLine::parse_from(line.split_whitespace()).create;
+    let (client, never, mut report) =
+        (client_at(time_ms), std::future::pending(), Report::default());
+    create::write(&arguments, (&client, destination), never, &mut report).await.map(|()| report)
 }
 
 /// Verifies every complete backup, and returns their number.
@@ -204,4 +221,80 @@ async fn copied_file_is_as_old_as_the_backup_that_wrote_it() {
         create_with(&destination, options).await.unwrap();
         assert_eq!(newest(&destination).await.reused_bytes() > 0, is_reused, "{options}");
     }
+}
+
+/// A cluster time that this machine's clock is far ahead of.
+const PAST_MS: u64 = 1_000_000_000_000;
+/// A cluster time that this machine's clock is far behind.
+const FUTURE_MS: u64 = 9_000_000_000_000;
+
+#[tokio::test]
+async fn restore_skips_only_values_that_have_expired_by_the_cluster_time() {
+    for time_ms in [PAST_MS, FUTURE_MS] {
+        let client = client_at(time_ms);
+        fetch_cluster_state(&client).await.unwrap();
+        let sender = send::RestoreSender {
+            client: &client,
+            only: &[],
+            renamed: None,
+            is_retry: false,
+            timeout: TIMEOUT,
+        };
+        for (expires_ms, restored) in [(time_ms, 0), (time_ms + 600_000, 1)] {
+            let key = serde_json::json!({
+                "bucket": "b", "key": "k", "siblings": 1, "bytes": 1,
+                "values": [{ "value_b64": "eA==", "expires_ms": expires_ms }],
+            });
+            let mut writer = data_file::DataFileWriter::new();
+            writer.add(&[serde_json::from_value(key).unwrap()]).unwrap();
+            let (bytes, file) = writer.finish("file".to_owned()).unwrap();
+            let lines = data_file::DataFileReader::new(&file.name, bytes);
+            assert_eq!(sender.send_file(lines, drop).await.unwrap().keys, restored);
+        }
+    }
+}
+
+#[tokio::test]
+async fn backups_and_file_ages_go_by_the_cluster_time() {
+    for time_ms in [PAST_MS, FUTURE_MS] {
+        let (_dir, destination) = folder().await;
+        for (day, is_reused) in [(0, false), (6, true), (8, false)] {
+            let time_ms = time_ms + day * DAY_MS;
+            assert!(create_at(&destination, "", time_ms).await.unwrap().warnings.is_empty());
+            let made = newest(&destination).await;
+            assert!((time_ms..time_ms + 60_000).contains(&made.started_ms));
+            assert!((made.started_ms..time_ms + 60_000).contains(&made.saved_ms));
+            assert_eq!(made.reused_bytes() > 0, is_reused, "day {day}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn new_backup_sorts_after_one_that_is_dated_in_the_future() {
+    let (_dir, destination) = folder().await;
+    let mut made =
+        vec![create_at(&destination, "", PAST_MS + DAY_MS).await.unwrap().backup.unwrap()];
+    for _ in 0..3 {
+        let report = create_at(&destination, "--keep 2", PAST_MS).await.unwrap();
+        assert!(report.warnings[0].contains("dated in the future"));
+        made.extend(report.backup);
+        let chosen = select::newest(&destination, &[], &mut Report::default()).await.unwrap();
+        assert_eq!(Some(&chosen.name), made.last());
+    }
+    assert_eq!(catalog::list_names(&destination, BACKUPS).await.unwrap(), made[2..]);
+}
+
+#[tokio::test]
+async fn only_the_cluster_time_makes_a_running_backup_dead() {
+    let (dir, destination) = folder().await;
+    let name = create_at(&destination, "--run a", PAST_MS).await.unwrap().backup.unwrap();
+    let [done, running] = [BACKUPS, UNFINISHED].map(|at| manifest::path(at, &name));
+    destination.rename(&done, &running).await.unwrap();
+    let names = Vec::from_iter(create_at(&destination, "", PAST_MS).await.unwrap().backup);
+    assert!(dir.path().join(&running).exists());
+    let storage = Storage { place: DestinationSpec::Folder(dir.path().into()), timeout: TIMEOUT };
+    delete(&Delete { storage, names }).await.unwrap();
+    assert!(dir.path().join(&running).exists());
+    create_at(&destination, "", PAST_MS + DAY_MS).await.unwrap();
+    assert!(!dir.path().join(&running).exists());
 }
