@@ -62,6 +62,7 @@ fn commands_take_no_absence_from_a_minority_of_owners() {
         exits 0 kvasir ls b -r one
         exits 0 kvasir bucket list; grep 'counts are incomplete' said
         timing_out exits 4 kvasir export b --out all -o json; grep '"complete": false' out
+        exits 4 kvasir export b --timeout 5s; [ $(grep -c 'waiting up to 5s for enough owners' said) = 1 ]
         exits 0 kvasir export b --sloppy true --out some -o json; grep '"complete": false' out"#
     ));
 }

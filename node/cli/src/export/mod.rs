@@ -8,6 +8,7 @@ pub(crate) mod line;
 mod report;
 mod state;
 
+use std::convert::Infallible;
 use std::fs::{File, OpenOptions};
 use std::io::{BufWriter, Seek, SeekFrom, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -29,6 +30,8 @@ use state::State;
 
 /// How often the output is synced and a checkpoint saved.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
+/// How long a page may take before the export says what it is waiting for.
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 /// Arguments of `kvasir export`.
 #[derive(Debug, Clone, Args)]
@@ -128,6 +131,7 @@ async fn run(
         values: true,
     };
     let (mut progress, mut has_warned) = (Progress::new(), false);
+    let mut has_explained = false;
     let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
     loop {
         let fetch = page(client, &query, state.cursor.as_deref(), arguments.page);
@@ -138,6 +142,7 @@ async fn run(
                 "run the same command again to resume",
             )),
             page = fetch => page,
+            never = explain_wait(arguments.timeout, &mut has_explained) => match never {},
         };
         let page = match page.and_then(|page| check_page(page, arguments)) {
             Ok(page) => page,
@@ -169,6 +174,18 @@ async fn run(
         state.cursor = Some(next);
         out.save_if_due(&state)?;
     }
+}
+
+/// Says, once per export, why a page is late. Never completes, so that the request goes on.
+async fn explain_wait(timeout: Duration, has_explained: &mut bool) -> Infallible {
+    tokio::time::sleep(NOTICE_DELAY).await;
+    if !std::mem::replace(has_explained, true) {
+        eprintln!(
+            "waiting up to {timeout:?} for enough owners of the next keys to respond; `kvasir \
+             status` shows which nodes are down"
+        );
+    }
+    std::future::pending().await
 }
 
 fn advise(failure: &mut Failure, arguments: &Export) {
