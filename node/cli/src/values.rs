@@ -201,8 +201,16 @@ pub async fn del(arguments: &Del) -> Result<Exit, Failure> {
         (query.target(&arguments.key), arguments.conditions.retry_policy(&Method::DELETE));
     let request = ApiRequest { method: Method::DELETE, target, headers, body: Bytes::new(), retry };
     let reply = client.send(&request).await?;
-    let has_fallbacks = reply.header(ACKS_HEADER).is_some_and(|acks| !acks.contains("standins=;"));
-    if has_fallbacks && arguments.write.context.is_none() {
+    // Without a context, a delete removes only what it finds.
+    let acks = reply.header(ACKS_HEADER).filter(|_| arguments.write.context.is_none());
+    if acks.is_some_and(|acks| acks.starts_with("owners=;")) {
+        return Err(Failure::new(
+            Exit::Unavailable,
+            "no owner of the key responded, so its values may survive the delete",
+            "delete it again when they are back",
+        ));
+    }
+    if acks.is_some_and(|acks| !acks.contains("standins=;")) {
         eprintln!(
             "warning: too few owners of the key responded, so the values that the others hold may survive; delete it again when they are back"
         );

@@ -15,6 +15,11 @@ pub fn http_date(unix_ms: u64) -> String {
     httpdate::fmt_http_date(time(unix_ms))
 }
 
+/// The inverse of [`http_date`].
+pub fn parse_http_date(text: &str) -> Option<u64> {
+    Some(httpdate::parse_http_date(text).ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64)
+}
+
 /// `1994-11-06T08:49:37.000Z`.
 pub fn rfc3339(unix_ms: u64) -> String {
     humantime::format_rfc3339_millis(time(unix_ms)).to_string()
@@ -27,6 +32,7 @@ mod tests {
     #[test]
     fn date_formats_match_known_values() {
         assert_eq!(http_date(784_111_777_000), "Sun, 06 Nov 1994 08:49:37 GMT");
+        assert_eq!(parse_http_date("Sun, 06 Nov 1994 08:49:37 GMT"), Some(784_111_777_000));
         assert_eq!(rfc3339(784_111_777_000), "1994-11-06T08:49:37.000Z");
         assert_eq!(http_date(0), "Thu, 01 Jan 1970 00:00:00 GMT");
         assert_eq!(rfc3339(951_782_400_123), "2000-02-29T00:00:00.123Z");

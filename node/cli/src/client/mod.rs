@@ -1,7 +1,6 @@
 //! The command line's client: the failover of `kvasir-client`, with the CLI's way to send tokens
 //! and its error messages.
 
-mod date;
 mod long_attempts;
 
 use std::cell::Cell;
@@ -17,6 +16,7 @@ use kvasir_client::failover::{
 };
 use kvasir_client::{Connections, Dial, SendError, Tls, TlsHandshakeError, Wire};
 use kvasir_core::access::token::TOKEN_PREFIX;
+use kvasir_core::date::parse_http_date;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
@@ -242,7 +242,8 @@ impl Client {
         .await;
         let reply = reply.map_err(|failure| self.explain(&request, &failure))?;
         // An error may come from a node that is starting and does not know the cluster time yet.
-        if let Some(ms) = reply.header("date").filter(|_| reply.status < 400).and_then(date::parse)
+        if let Some(ms) =
+            reply.header("date").filter(|_| reply.status < 400).and_then(parse_http_date)
         {
             self.date.set(Some((ms, Instant::now())));
         }
