@@ -68,6 +68,13 @@ def check(step, expected, nodes, database=0):
     print(f"{time.monotonic() - BEGAN:4.0f} s: {len(expected):,} members after {step}", flush=True)
 
 
+def set_level(program, level):
+    words = ["bucket", "set", "redis-0", "-r", level, "-w", level, "--server", f"http://127.0.0.1:{PORT}"]
+    subprocess.run([program, *words], check=True, timeout=PATIENCE, stdout=subprocess.DEVNULL)
+    words = ["status", "--wait", "--admin", f"127.0.0.1:{PORT + 200}"]
+    subprocess.run([program, *words], check=True, timeout=300, stdout=subprocess.DEVNULL)
+
+
 def run(cluster, program, count, folder):
     nodes, expected = list(range(NODES)), records(range(count))
     for node in nodes:
@@ -82,6 +89,8 @@ def run(cluster, program, count, folder):
             cluster.expect(reply)
     check("a crash of all nodes", expected, nodes)
 
+    # Only at local levels does a minority accept writes.
+    set_level(program, "local_quorum")
     lone, *others = (index_of(owner, NODES) for owner in owners())
     spare = [node for node in nodes if node != lone and node not in others]
     cluster.order(f"partition {lone},{spare[0]} | {others[0]},{others[1]},{spare[1]}", "is partitioned")
@@ -95,6 +104,7 @@ def run(cluster, program, count, folder):
     cluster.order("heal", "is healed")
     eventually("the merge", lambda: client(others[0]).zcard(INDEX) == client(lone).zcard(INDEX) == len(expected))
     check("a partition", expected, nodes)
+    set_level(program, "quorum")
 
     # A join may leave the index where it is, so an owner leaves as well.
     cluster.order("add", "is ready", patience=300)
