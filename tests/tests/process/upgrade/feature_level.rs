@@ -263,6 +263,7 @@ fn new_node_replaces_a_member_from_old_sources() {
         cluster.restart_until_live(3).await;
         write_all_types(&cluster, 0, 1).await;
         let (lost, by) = (cluster.id(2).await, cluster.id(3).await);
+        cluster.wait_for_liveness(3, &by, &["alive"]).await;
         cluster.kill(2);
         let replace = json!({"id": "replace", "kind": "replace", "node": by, "replaces": lost});
         cluster.run_operation(0, replace).await;
