@@ -97,9 +97,9 @@ fn fourfold_overload_keeps_throughput_near_peak() {
         let running = Rc::new(Cell::new(true));
         let usage_task = sample_usage(&sim, &running);
         let half = |seconds: u32| Rate { per_s: peak / 2.0, duration: seconds * SECOND };
-        // Long enough that no single request determines the p99.
-        let before = workload.run(0, half(40), client).await;
-        let before = Metrics::all(&before, (10 * SECOND, 40 * SECOND));
+        // Long enough that no single burst of requests determines the p99.
+        let before = workload.run(0, half(310), client).await;
+        let before = Metrics::all(&before, (10 * SECOND, 310 * SECOND));
         println!("peak {peak:.0}/s; at half of it: {before}");
 
         let overload = Rate { per_s: 4.0 * peak, duration: 60 * SECOND };
@@ -119,8 +119,8 @@ fn fourfold_overload_keeps_throughput_near_peak() {
         let after = Metrics::all(&after, (10 * SECOND, 40 * SECOND));
         println!("ten seconds later, at half of the peak: {after}");
         assert!(after.good >= 0.99 * after.offered, "{after}");
-        // With or without an overload, the p99 of a period is 1.6 to 3.3 times its median.
         assert!(after.p50 <= before.p50 * 11 / 10 && after.p99 <= before.p50 * 4, "{after}");
+        assert!(after.p99 <= before.p99 * 3 / 2, "{after}");
         running.set(false);
         assert_eq!(exceeded(&usage_task.await.expect("it measures")), vec![]);
     });
