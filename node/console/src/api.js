@@ -14,6 +14,12 @@ export const token = {
   forget: () => sessionStorage.removeItem(TOKEN),
 };
 
+/** How far the cluster time is ahead of the browser's clock. */
+let clockOffsetMs = 0;
+
+/** The cluster time, by which values expire. */
+export const clusterNow = () => Date.now() + clockOffsetMs;
+
 /** An error response of the node. Any other error of a request means that there was no response. */
 export class Refused extends Error {
   /** @param {Partial<Problem>} problem */
@@ -38,6 +44,9 @@ export async function call(path, { body, timeoutMs = 15_000, bearer = token.get(
     cache: "no-store",
     signal: AbortSignal.timeout(timeoutMs),
   });
+  // `Date` has whole seconds, so a browser's clock that falls within that second is left as it is.
+  const behindMs = Date.parse(response.headers.get("date") ?? "") - Date.now();
+  if (response.ok && !Number.isNaN(behindMs)) clockOffsetMs = Math.min(Math.max(0, behindMs), behindMs + 1000);
   const json = await response.json();
   if (!response.ok) throw new Refused(json);
   return json;

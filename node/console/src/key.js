@@ -6,7 +6,7 @@
 /** @import { View } from "./main.js" */
 /** @import { Bytes, Owners, Sibling, Whoami } from "./schema.js" */
 /** @import { Value } from "./value.js" */
-import { Refused, call, failure, lacksOwners, onKey } from "./api.js";
+import { Refused, call, clusterNow, failure, lacksOwners, onKey } from "./api.js";
 import { breadcrumbs, settingsOf } from "./buckets.js";
 import { badge, card, download, facts, h, notice, redraw } from "./dom.js";
 import { duration, link, moment, printable, shortened, size, toUrl, utf8 } from "./format.js";
@@ -38,7 +38,7 @@ async function read(bucket, key, place) {
 /** @param {Sibling} sibling */
 function ttl({ expires }) {
   if (!expires) return h("span", {}, "None");
-  const left = Date.parse(expires) - Date.now();
+  const left = Date.parse(expires) - clusterNow();
   return h("span", { title: `Expires ${moment(Date.parse(expires))}` }, left > 0 ? `${duration(left)} left` : "Expired");
 }
 

@@ -4,6 +4,7 @@
 /** @import { Child, Tone } from "./dom.js" */
 /** @import { View } from "./main.js" */
 /** @import { Datacenter } from "./schema.js" */
+import { clusterNow } from "./api.js";
 import { chart } from "./chart.js";
 import { byUrgency, chartStep, datacenterState, names, nodeState, role } from "./cluster.js";
 import { badge, card, h, icon, redraw, table } from "./dom.js";
@@ -32,7 +33,7 @@ const nextStep = ({ text, command }) => (command ? [sentence(text, ": "), h("cod
 
 /** @type {(what: string, expires?: number) => Child} */
 function renewal(what, expires = Infinity) {
-  const left = expires * 1000 - Date.now();
+  const left = expires * 1000 - clusterNow();
   return left <= CERTIFICATE_WARNING_MS && `Renew this node's ${what}: it ${left > 0 ? `expires in ${duration(left)}` : "has expired"}.`;
 }
 

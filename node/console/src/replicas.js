@@ -3,6 +3,7 @@
 /** @import { Cluster } from "./cluster.js" */
 /** @import { Child } from "./dom.js" */
 /** @import { Owner, Owners, StoredSibling } from "./schema.js" */
+import { clusterNow } from "./api.js";
 import { nameAndId } from "./cluster.js";
 import { badge, card, facts, h, table } from "./dom.js";
 import { asText, count, fromBase64, percent, printable, size } from "./format.js";
@@ -35,7 +36,7 @@ function preview(base64) {
 /** @param {StoredSibling} sibling */
 function stored({ tombstone, expiresMs, valueBytes, previewBase64, partBase64, incrementSum }) {
   const text = [...new Set([partBase64, previewBase64])].flatMap((base64) => (base64 ? [preview(base64)] : [])).join(" = ");
-  const hasExpired = expiresMs !== undefined && expiresMs < Date.now();
+  const hasExpired = expiresMs !== undefined && expiresMs < clusterNow();
   const note = tombstone ? "tombstone" : previewBase64 === undefined ? (partBase64 ? "" : "metadata") : size(valueBytes);
   return h("li", {}, text && h("span.mono.clip", {}, text), incrementSum && `plus increments of ${incrementSum}`, h("span.muted", {}, note, hasExpired && ", expired"));
 }

@@ -3,7 +3,7 @@
 /** @import { Child } from "./dom.js" */
 /** @import { BatchResult, Bytes } from "./schema.js" */
 /** @import { Value } from "./value.js" */
-import { Refused, failure, lacksOwners, onKey } from "./api.js";
+import { Refused, clusterNow, failure, lacksOwners, onKey } from "./api.js";
 import { settingsOf } from "./buckets.js";
 import { card, h, notice, redraw, submit } from "./dom.js";
 import { duration, moment, toBase64 } from "./format.js";
@@ -21,7 +21,7 @@ function obstacle(shown, expiry, now) {
   if (lacksOwners(now)) return { detail: "no owner of the key responded", hint: "try again when one is back" };
   const { siblings = [] } = now;
   const isLost = (/** @type {Value} */ { sibling: { value_b64, expires } }) =>
-    !siblings.some((live) => live.value_b64 === value_b64) && !(expires && Date.parse(expires) <= Date.now());
+    !siblings.some((live) => live.value_b64 === value_b64) && !(expires && Date.parse(expires) <= clusterNow());
   if (siblings.length === 0 || shown.some(isLost)) {
     return { detail: "the key was deleted, overwritten or has expired since this page read it", hint: "cancel and refresh to see what it holds now" };
   }
@@ -33,7 +33,7 @@ function obstacle(shown, expiry, now) {
 
 /** When a value that is written with this expiry ends. @type {(expires: string | null, bucketTtl?: number | null) => string} */
 function lifetime(expires, bucketTtl) {
-  if (expires) return `${Date.parse(expires) > Date.now() ? "expires" : "expired"} at ${moment(Date.parse(expires))}`;
+  if (expires) return `${Date.parse(expires) > clusterNow() ? "expires" : "expired"} at ${moment(Date.parse(expires))}`;
   return bucketTtl ? `expires after the bucket's TTL of ${duration(bucketTtl * 1000)}` : "never expires";
 }
 

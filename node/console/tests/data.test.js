@@ -54,6 +54,18 @@ onPage("an edit survives polling, and never overwrites a write that the page has
   assert.equal(curl("list"), "milk,bread,eggs 200 text/plain");
 });
 
+for (const hours of [-5, 5]) {
+  onPage(`TTLs go by the cluster time when the browser's clock is off by ${hours} hours`, async (page) => {
+    await conflict(`skewed${hours}`, { value: "milk" }, { value: "bread", ttl: "1h" });
+    await page.clock.setSystemTime(Date.now() + hours * 3_600_000);
+    await page.show(keyView("default", `skewed${hours}`));
+    await shows(page, ".siblings .card", /bread.*TTL(1\sh|59\smin).* left/s);
+    await ofSibling(page, "bread", /Keep/).click();
+    await shows(page, "form", "and expires at");
+    assert.doesNotMatch(await page.innerText("main"), /expired/i);
+  });
+}
+
 onPage("a resolution is not written with an expiry that has passed", async (page) => {
   await conflict("brief", { value: "lasting" }, { value: "fleeting", ttl: "12s" });
   await page.show(keyView("default", "brief"));

@@ -50,12 +50,12 @@ pub fn bind(
     shared.access.authenticator().replace_admin_token(token.as_deref().unwrap_or_default());
     let access = shared.access.for_listener(Port::Admin, &listener.address());
     let backend = Rc::new(NodeBackend::new(shared.clone(), control.clone()));
-    let clock = world.clock.clone();
+    let replica = shared.replica.clone();
     let server = Rc::new(Server::new(
         Rc::new(Admin::new(backend, access.clone())),
         Admin::<NodeBackend>::limits(),
         Arc::new(HttpStats::default()),
-        Rc::new(move || clock.wall_ms()),
+        Rc::new(move || replica.now_ms()),
     ));
     let (token, users) = (config.token_file.clone(), shared.config.access.file.clone());
     Ok(async move {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use hyper::Method;
 use kvasir::planted::Planted;
 use kvasir_admin_api::{Status, Verdict};
+use kvasir_core::date::parse_http_date;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::{NetworkConditions, run, seeds};
 use rand::rngs::SmallRng;
@@ -94,6 +95,20 @@ fn lock_lasts_for_its_ttl_despite_a_minority_of_wrong_clocks() {
     for seed in seeds(0..3) {
         assert_eq!(run(check_lock(seed, Planted::default())), Ok(()), "seed {seed}");
     }
+}
+
+#[test]
+fn date_is_the_cluster_time_on_both_http_ports() {
+    run(async {
+        let database = cluster(3, &[]).await;
+        database.set_clock_skew(2, HOUR_MS);
+        sleep_secs(5).await;
+        let status = database.admin(2, Method::GET, "/v1/status", None).await.expect("a response");
+        for response in [status, database.http(2, Method::GET, "/v1/buckets", "").await] {
+            let date_ms = response.header("date").and_then(parse_http_date).expect("a date");
+            assert!(date_ms.abs_diff(database.wall_ms()) < 2_000, "{response:?}");
+        }
+    });
 }
 
 #[test]

@@ -96,7 +96,7 @@ pub struct Server<H> {
 }
 
 impl<H: Handler> Server<H> {
-    /// `wall_ms` is the wall clock in Unix milliseconds, for `Date`.
+    /// `wall_ms` is the cluster time in Unix milliseconds, for `Date`.
     pub fn new(
         handler: Rc<H>,
         limits: HttpLimits,
