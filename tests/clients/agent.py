@@ -88,7 +88,8 @@ async def perform(client, op, fields):
             word, merge = fields.pop("word").encode(), union if fields.pop("merge") else None
             return {"value": text(await done(client.update(change=lambda old: union([old or b"", word]), merge=merge, **fields)))}
         case "batch":
-            results = await done(client.batch(map(to_bytes, fields["items"])))
+            del fields["bucket"]
+            results = await done(client.batch(map(to_bytes, fields.pop("items")), **fields))
             return {"results": [error_json(one.error) if one.error else entry_json(one.entry) for one in results]}
         case "keys":
             return {"keys": sorted([text(key) async for key in iterate(client.keys(**fields))])}

@@ -246,9 +246,12 @@ def a_delete_without_owners_is_an_error(cluster, libraries):
     def check(library):
         client, expected = cluster.agent(library, KVASIR_URL=cluster.urls[first]), {"error": "NoOwnerError", "code": None}
         until(lambda: client.attempt("get", "far", bucket="default", sloppy=True) == expected | {"may_be_stored": False})
-        until(lambda: client.attempt("delete", "far", bucket="default") == expected | {"may_be_stored": True})
         items = [{"op": "delete", "bucket": "default", "key": "far"}]
-        until(lambda: client.attempt("batch", items=items) == {"results": [expected | {"may_be_stored": True}]})
+        refused = {"error": "NoOwnerError", "code": "owners_unreachable", "may_be_stored": False}
+        until(lambda: client.attempt("delete", "far", bucket="default") == refused)
+        until(lambda: client.attempt("batch", items=items) == {"results": [refused]})
+        until(lambda: client.attempt("delete", "far", bucket="default", sloppy=True) == expected | {"may_be_stored": True})
+        until(lambda: client.attempt("batch", items=items, sloppy=True) == {"results": [expected | {"may_be_stored": True}]})
 
     in_parallel(check, libraries)
     cluster.heal()

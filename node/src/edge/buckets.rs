@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use kvasir_admin_api::{BucketList, BucketResponse};
 use kvasir_core::ring::{
-    AtomicMode, BucketError, BucketName, RestoreLock, RestoreRefused, SettingsChange,
+    AtomicMode, BucketError, BucketName, Mode, RestoreLock, RestoreRefused, SettingsChange,
 };
 use tokio::time::{Instant, timeout_at};
 
@@ -21,6 +21,13 @@ pub trait Buckets {
         let response = BucketName::new(bucket).and_then(|name| self.settings(name).ok());
         response.map_or(AtomicMode::Off, |response| response.settings.atomic)
     }
+
+    /// Returns whether the bucket is a Redis database.
+    fn is_redis(&self, bucket: &[u8]) -> bool {
+        let response = BucketName::new(bucket).and_then(|name| self.settings(name).ok());
+        response.is_some_and(|response| response.settings.mode == Mode::Redis)
+    }
+
     /// Returns this node's view of a bucket's settings, or [`SettingsError::NotFormed`].
     fn settings(&self, bucket: BucketName) -> Result<BucketResponse, SettingsError>;
 

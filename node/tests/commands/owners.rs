@@ -36,6 +36,8 @@ fn commands_fail_or_warn_when_no_owner_responds() {
         grep 'export is incomplete' said; grep '"complete": false' out
         suggests_partial() {{ exits 4 "$@"; grep -- --partial said; }}
         timing_out suggests_partial kvasir export b --out all --page 2
+        exits 4 kvasir del b $lost; grep 'too few owners' said
+        kvasir put b $lost v
         exits 4 kvasir del b $lost; grep 'may survive' said
         kvasir put b $lost v
         exits 0 kvasir get b $lost -o json; grep 'may be outdated' said; grep '"owners": "0/1"' out

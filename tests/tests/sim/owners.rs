@@ -143,6 +143,32 @@ fn one_stale_owner_proves_no_absence() {
 }
 
 #[test]
+fn delete_without_a_context_is_refused_where_a_read_is() {
+    run(async {
+        let (sim, host, seen) = stale_owner_in_a_minority(11).await;
+        let refused = send(&sim, host, HttpRequest::new(Method::DELETE, KEY)).await;
+        assert_refused(&refused, "1/3");
+        assert_eq!(json_body(&refused)["may_be_stored"], false);
+        let items = r#"[{"op":"delete","bucket":"b","key":"k"}]"#;
+        let results = send(&sim, host, build_request(Method::POST, "/v1/batch", items)).await;
+        assert_eq!(json_body(&results)[0]["code"], "owners_unreachable");
+        // What the minority has written, it can delete.
+        write(&sim, host, build_request(Method::PUT, KEY, "off"), None).await;
+        write(&sim, host, HttpRequest::new(Method::DELETE, KEY), None).await;
+        sim.heal();
+        sleep(30 * SECOND).await;
+        assert_eq!(get(&sim, host, KEY).await.body, seen.body);
+
+        let (mut sim, owners, others) = five_nodes(12).await;
+        sim.crash(owners[0], Crash::KeepAll).await;
+        for _ in 0..20 {
+            write(&sim, others[0], HttpRequest::new(Method::DELETE, KEY), None).await;
+            sleep(SECOND).await;
+        }
+    });
+}
+
+#[test]
 fn minority_gives_weaker_answers_on_request_and_accepts_writes() {
     run(async {
         let (sim, host, seen) = stale_owner_in_a_minority(8).await;
@@ -182,6 +208,21 @@ fn bucket_that_reads_one_replica_accepts_the_word_of_one_owner() {
         assert_eq!(settings(&absent), ["lastWriteWins", "all"]);
         let undeclared = get(&sim, others[0], "/v1/kv/other/k?r=one").await;
         assert_eq!(settings(&undeclared), ["siblings", "conditional"]);
+    });
+}
+
+#[test]
+fn only_a_redis_database_has_no_last_modified() {
+    run(async {
+        let (sim, _, _) = five_nodes(13).await;
+        let settings = r#"{"mode": "lastWriteWins"}"#;
+        send(&sim, 0, build_request(Method::PUT, "/v1/buckets/b", settings)).await;
+        write(&sim, 0, build_request(Method::PUT, KEY, "1"), None).await;
+        send_command(&sim.redis_client(10 * SECOND), 0, "INCR k").await;
+        for (path, is_dated) in [(KEY, true), ("/v1/kv/redis-0/k", false)] {
+            let found = get(&sim, 0, path).await;
+            assert_eq!((found.status, found.header("last-modified").is_some()), (200, is_dated));
+        }
     });
 }
 
@@ -313,7 +354,8 @@ fn watch_ignores_absence_on_fallback_replicas() {
             );
         }
         // This delete cannot read the value, so it deletes nothing.
-        write(&sim, others[1], HttpRequest::new(Method::DELETE, KEY), None).await;
+        let delete = HttpRequest::new(Method::DELETE, format!("{KEY}?sloppy=true"));
+        write(&sim, others[1], delete, None).await;
         for watching in watch_all() {
             assert_eq!(watching.await.unwrap().status, 304);
         }

@@ -65,13 +65,15 @@ fn listing_in_a_minority_fails_instead_of_leaving_keys_out() {
         }
         database.split(&side);
         sleep_secs(20).await;
-        for command in ["KEYS *", "SCAN 0 COUNT 1000", "DBSIZE"] {
+        for command in ["KEYS *", "SCAN 0 COUNT 1000", "DBSIZE", "INFO keyspace"] {
             let reply = database.command(side[0], command).await;
             assert!(
                 reply.starts_with("-TRYAGAIN") && reply.contains("too few"),
                 "{command}: {reply:.80}"
             );
         }
+        let info = database.command(side[0], "INFO").await;
+        assert!(info.contains("loading:0") && !info.contains("# Keyspace"), "{info}");
         assert!(database.command(side[0], "FLUSHDB").await.starts_with("-UNKNOWN"));
         assert_eq!(database.command(side[0], "SET key0 2").await, "OK");
     });

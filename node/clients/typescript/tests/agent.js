@@ -54,7 +54,7 @@ async function perform({ op, bucket, key, value, times = 1, ...options }) {
       return { value: text(await client.update(bucket, key, (old) => union([old?.text ?? "", options.word]), { merge })) };
     }
     case "batch":
-      return { results: (await client.batch(options.items.map(convert))).map((one) => (one.error ? errorJson(one.error) : entryJson(one.entry))) };
+      return { results: (await client.batch(options.items.map(convert), { sloppy: options.sloppy })).map((one) => (one.error ? errorJson(one.error) : entryJson(one.entry))) };
     case "keys":
       for await (const listed of client.keys(bucket, options)) found.push(text(listed));
       return { keys: found.sort() };

@@ -221,6 +221,8 @@ pub enum WireError {
         #[serde(deserialize_with = "trailing", skip_serializing_if = "Option::is_none")]
         Option<String>,
     ),
+    /// Owners, replicas. From feature level 10.
+    OwnersUnreachable(u32, u32),
 }
 
 /// Decodes a last field that may be absent.
@@ -288,8 +290,7 @@ impl From<RequestError> for WireError {
             }
             // Never sent, since the coordinator handles this error itself.
             E::HoldsElements { .. } => Self::NotServing(error.to_string()),
-            // Needs no variant, since the node that the client asked makes that decision.
-            E::OwnersUnreachable { .. } => Self::NotServing(error.to_string()),
+            E::OwnersUnreachable { owners, replicas } => Self::OwnersUnreachable(owners, replicas),
         }
     }
 }
@@ -341,6 +342,9 @@ impl From<WireError> for RequestError {
             WireError::HintStoreFull => Self::HintStoreFull,
             WireError::DiskFailed(reason, may_be_stored) => {
                 Self::DiskFailed { reason, may_be_stored }
+            }
+            WireError::OwnersUnreachable(owners, replicas) => {
+                Self::OwnersUnreachable { owners, replicas }
             }
             WireError::NotFormed => Self::NotFormed,
             WireError::NotServing(reason) => Self::NotServing { reason },

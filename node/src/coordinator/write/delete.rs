@@ -11,7 +11,7 @@ use crate::coordinator::read::read;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{DeleteOutcome, DeleteRequest};
 use crate::coordinator::worker::Worker;
-use crate::coordinator::worker::plan::Plan;
+use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::replica::{WriteContent, WriteIntent};
 
 pub(crate) async fn delete(
@@ -26,7 +26,7 @@ pub(crate) async fn delete(
     let mut context = match &request.token {
         Some(token) => plan.context(Some(token))?,
         None if overwrite_above.is_some() => Context::new(),
-        None => read(worker, plan, &options.quorum()).await?.state.set.context().clone(),
+        None => read_context(worker, plan, options, request.sloppy).await?,
     };
     let writes = WriteContent::Single(Payload::Tombstone, None);
     let mut intent = WriteIntent {
@@ -41,4 +41,21 @@ pub(crate) async fn delete(
     context.insert(written.local_write.dot);
     let token = plan.token(&context, [written.local_write.dot]);
     Ok(DeleteOutcome { token, acks: written.acks(options.durability) })
+}
+
+/// Reads what a delete without a token removes. Where a read could not report the key as missing,
+/// this fails, because the delete would succeed and leave the key as it is.
+async fn read_context(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    options: &QuorumOptions,
+    sloppy: Option<bool>,
+) -> Result<Context, RequestError> {
+    let found = read(worker, plan, &options.quorum()).await?;
+    let is_absent = found.state.set.view(plan.now_ms(&worker.replica)).groups.is_empty();
+    // A node of 0.9 that forwarded the request could not decode the error.
+    if is_absent && plan.formed.ring.document().feature_level.has_10() {
+        found.responders.confirm_absence(sloppy, plan.replicas())?;
+    }
+    Ok(found.state.set.context().clone())
 }

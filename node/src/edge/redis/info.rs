@@ -62,16 +62,21 @@ pub fn is_requested(section: &str, args: &[Bytes]) -> bool {
             .any(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
 }
 
-/// Builds the reply to `INFO`. Every section except the keyspace describes only this node.
+/// Builds the reply to `INFO`. Every section except the keyspace describes only this node. An
+/// unknown keyspace is left out, or refused if it was asked for by name.
 pub fn info(
     server_info: &ServerInfo,
     stats: &RedisStats,
-    keyspace: String,
+    keyspace: Option<String>,
     is_loading: bool,
     requested: &[Bytes],
 ) -> RedisReply {
+    if keyspace.is_none() && requested.iter().any(|word| word.eq_ignore_ascii_case(b"keyspace")) {
+        let refusal = "TRYAGAIN too few owners have counted the keys in time. try: DBSIZE";
+        return RedisReply::Error(refusal.into());
+    }
     let [connections, blocked] = [&stats.connections, &stats.blocked].map(|n| n.load(Relaxed));
-    let sections: [(&str, &dyn Fn() -> String); 8] = [
+    let sections: [(&str, &dyn Fn() -> String); 7] = [
         ("Server", &|| server(server_info)),
         ("Clients", &|| {
             format!("connected_clients:{connections}\r\nblocked_clients:{blocked}\r\n")
@@ -81,11 +86,11 @@ pub fn info(
         ("Stats", &|| statistics(stats)),
         ("Replication", &|| "role:master\r\nconnected_slaves:0\r\n".to_string()),
         ("Cluster", &|| "cluster_enabled:0\r\n".to_string()),
-        ("Keyspace", &|| keyspace.clone()),
     ];
     let selected = sections.iter().filter(|(name, _)| is_requested(name, requested));
-    let text: Vec<String> =
+    let mut text: Vec<String> =
         selected.map(|(name, text)| format!("# {name}\r\n{}", text())).collect();
+    text.extend(keyspace.map(|lines| format!("# Keyspace\r\n{lines}")));
     RedisReply::text(text.join("\r\n"))
 }
 

@@ -191,17 +191,15 @@ impl RedisPort {
         Ok(RedisReply::Number(count))
     }
 
-    /// Returns the keyspace section of INFO. It is empty on failure, so that INFO still succeeds.
-    pub async fn keyspace(&self, databases: Vec<u8>) -> String {
-        let Some(Ok(_permit)) = databases.first().map(|_| self.gate.enter(SINGLE_WEIGHT)) else {
-            return String::new();
-        };
+    /// Returns the keyspace section of INFO, or `None` if too few owners have counted some keys.
+    pub async fn keyspace(&self, databases: Vec<u8>) -> Option<String> {
+        if databases.is_empty() {
+            return Some(String::new());
+        }
+        let _permit = self.gate.enter(SINGLE_WEIGHT).ok()?;
         let selection = UsageQuery::Buckets(databases.iter().copied().map(bucket_name).collect());
-        let counts = self
-            .coordinator
-            .usage(selection, Instant::now() + INFO_TIMEOUT)
-            .await
-            .unwrap_or_default();
+        let counts = self.coordinator.usage(selection, Instant::now() + INFO_TIMEOUT).await;
+        let counts = counts.ok().filter(|counts| counts.complete)?;
         let line = |database| {
             let usage =
                 counts.buckets.get(&bucket_name(database)).filter(|usage| usage.keys > 0)?;
@@ -210,7 +208,7 @@ impl RedisPort {
                 usage.keys, usage.expiring
             ))
         };
-        databases.into_iter().filter_map(line).collect()
+        Some(databases.into_iter().filter_map(line).collect())
     }
 
     /// FLUSHDB and FLUSHALL. Concurrent writes may survive.

@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use hyper::HeaderMap;
 use hyper::body::Body;
+use hyper::header::LAST_MODIFIED;
 use kvasir_core::version::Ttl;
 
 use super::Api;
@@ -59,8 +60,14 @@ impl Api {
                 outcome.responders.confirm_absence(request.query.sloppy, outcome.replicas);
             confirmed.map_err(|error| write::problem(&error, false))?;
         }
+        let mut response = get::response(outcome, options);
+        // Increments and removals leave a key's timestamp as it is.
+        if outcome.conflict_mode != ConflictMode::Siblings && self.buckets.is_redis(&request.bucket)
+        {
+            response.headers_mut().remove(LAST_MODIFIED);
+        }
         let atomic = self.buckets.atomic(&request.bucket);
-        Ok(get::with_settings(get::response(outcome, options), outcome.conflict_mode, atomic))
+        Ok(get::with_settings(response, outcome.conflict_mode, atomic))
     }
 
     pub(super) async fn watch(

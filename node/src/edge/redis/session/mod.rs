@@ -424,14 +424,14 @@ impl Session {
             }
             b"INFO" => {
                 let is_loading = port.pubsub.check_serving().is_err();
-                let wants_keyspace = !is_loading && info::is_requested("keyspace", &args[1..]);
                 let is_visible = |database: &u8| {
-                    wants_keyspace
-                        && port.is_created(*database)
-                        && self.client_auth.may_read(&port.access, *database)
+                    port.is_created(*database) && self.client_auth.may_read(&port.access, *database)
                 };
-                let keyspace =
-                    port.keyspace((0..DATABASES.len() as u8).filter(is_visible).collect()).await;
+                let databases = (0..DATABASES.len() as u8).filter(is_visible);
+                let keyspace = match !is_loading && info::is_requested("keyspace", &args[1..]) {
+                    true => port.keyspace(databases.collect()).await,
+                    false => None,
+                };
                 info::info(&port.server_info, &port.stats, keyspace, is_loading, &args[1..])
             }
             _ => self.run_local_command(port, args),
