@@ -12,11 +12,17 @@ use tokio::time::{Instant, sleep};
 use super::broker::{Broker, RETRY_PAUSE, is_listed, is_up, other_members, reports_losses};
 use super::continuity::{Continuity, FailedCheck};
 use crate::peer::pubsub::{PubSubReply, PubSubRequest};
+use crate::replica::ClusterView;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a stopping node waits for its queues to empty, and then for its peers.
 const FAREWELL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Returns the boot nonce of a peer that is up according to gossip.
+fn up_as(view: &ClusterView, node: NodeId) -> Option<u64> {
+    view.members.get(&node).filter(|_| is_up(view, node)).map(|member| member.process.1)
+}
 
 impl Broker {
     /// Checks every peer that may publish, for as long as this node has subscribers.
@@ -25,7 +31,9 @@ impl Broker {
             sleep(CHECK_INTERVAL).await;
             let view = self.views.load();
             if self.hub.stats.subscribers.load(Relaxed) == 0 || !reports_losses(&view) {
-                self.hub.peers().values_mut().for_each(|peer| peer.continuity.on_idle());
+                for (node, peer) in self.hub.peers().iter_mut() {
+                    peer.continuity.on_idle(up_as(&view, *node));
+                }
                 continue;
             }
             let nodes = BTreeSet::from_iter(
@@ -55,7 +63,7 @@ impl Broker {
             let check = FailedCheck {
                 is_refused: member
                     .is_some_and(|it| self.peers.has_stopped_listening(&it.peer_address)),
-                up_as: member.filter(|_| is_up(&view, node)).map(|it| it.process.1),
+                up_as: up_as(&view, node),
             };
             self.hub.judge(node, |it| may_publish(it) && it.on_failure(check, Instant::now()));
         }

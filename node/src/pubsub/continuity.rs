@@ -101,8 +101,12 @@ impl Continuity {
         self.process != Process::Unknown
     }
 
-    /// Nothing is checked while there are no subscribers.
-    pub fn on_idle(&mut self) {
+    /// Nothing is checked while there are no subscribers, so only gossip tells that a peer runs
+    /// again. `up_as` is as in [`FailedCheck`].
+    pub fn on_idle(&mut self, up_as: Option<u64>) {
+        if up_as.is_some_and(|boot| Some(boot) != self.last.map(|last| last.boot_nonce)) {
+            self.process = Process::Unknown;
+        }
         self.due = None;
     }
 }

@@ -387,6 +387,24 @@ fn subscriber_is_disconnected_if_a_whole_run_of_a_publishing_node_was_cut_off() 
 }
 
 #[test]
+fn subscriber_is_disconnected_for_a_cut_off_node_that_had_restarted_before_it_subscribed() {
+    run(async {
+        let mut sim = cluster(6, 3).await;
+        sim.drain(1);
+        sleep(SECOND).await;
+        sim.crash(1, Crash::Process).await;
+        sim.start(1);
+        sleep(15 * SECOND).await;
+        sim.isolate(1);
+        sleep(15 * SECOND).await;
+        let subscriber = Subscriber::new(&sim, 0, "SUBSCRIBE a").await;
+        publish(&sim, "lost").await;
+        sleep(70 * SECOND).await;
+        assert_eq!(subscriber.receive().await, (Vec::new(), true));
+    });
+}
+
+#[test]
 fn crash_of_a_node_that_has_not_joined_disconnects_no_subscriber() {
     run(async {
         let mut database = Database::new(1, (4, 3), &[], Planted::default()).await;
