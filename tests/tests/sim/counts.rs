@@ -1,5 +1,7 @@
 //! Key counts agree with listings, through crashes, partition moves and partition splits.
 
+use std::time::Duration;
+
 use hyper::Method;
 use kvasir::planted::Planted;
 use kvasir_storage::disk::memory::Crash;
@@ -25,6 +27,18 @@ async fn assert_counted(db: &Database, keys: usize, expiring: usize) {
         (&usage["complete"], &usage["buckets"]["undeclared"]["keys"]),
         (&json!(true), &json!(1))
     );
+}
+
+#[test]
+fn info_keyspace_waits_for_distant_members() {
+    run(async {
+        let db = Database::new(1, (3, 3), &[], Planted::default()).await;
+        db.command(0, "SET k v").await;
+        for peer in [1, 2] {
+            db.network_faults.set_lag(peer, 0, Duration::from_millis(300));
+        }
+        assert!(db.command(0, "INFO keyspace").await.contains("db0:keys=1,"));
+    });
 }
 
 #[test]

@@ -62,6 +62,10 @@ pub fn is_requested(section: &str, args: &[Bytes]) -> bool {
             .any(|word| names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes())))
 }
 
+pub fn names_keyspace(args: &[Bytes]) -> bool {
+    args.iter().any(|word| word.eq_ignore_ascii_case(b"keyspace"))
+}
+
 /// Builds the reply to `INFO`. Every section except the keyspace describes only this node. An
 /// unknown keyspace is left out, or refused if it was asked for by name.
 pub fn info(
@@ -71,7 +75,7 @@ pub fn info(
     is_loading: bool,
     requested: &[Bytes],
 ) -> RedisReply {
-    if keyspace.is_none() && requested.iter().any(|word| word.eq_ignore_ascii_case(b"keyspace")) {
+    if keyspace.is_none() && names_keyspace(requested) {
         let refusal = "TRYAGAIN too few owners have counted the keys in time. try: DBSIZE";
         return RedisReply::Error(refusal.into());
     }

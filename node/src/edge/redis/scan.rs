@@ -192,13 +192,15 @@ impl RedisPort {
     }
 
     /// Returns the keyspace section of INFO, or `None` if too few owners have counted some keys.
-    pub async fn keyspace(&self, databases: Vec<u8>) -> Option<String> {
+    /// A client that has named the section waits as long as for DBSIZE.
+    pub async fn keyspace(&self, databases: Vec<u8>, is_named: bool) -> Option<String> {
         if databases.is_empty() {
             return Some(String::new());
         }
         let _permit = self.gate.enter(SINGLE_WEIGHT).ok()?;
         let selection = UsageQuery::Buckets(databases.iter().copied().map(bucket_name).collect());
-        let counts = self.coordinator.usage(selection, Instant::now() + INFO_TIMEOUT).await;
+        let timeout = if is_named { self.timeout / 4 } else { INFO_TIMEOUT };
+        let counts = self.coordinator.usage(selection, Instant::now() + timeout).await;
         let counts = counts.ok().filter(|counts| counts.complete)?;
         let line = |database| {
             let usage =

@@ -429,7 +429,9 @@ impl Session {
                 };
                 let databases = (0..DATABASES.len() as u8).filter(is_visible);
                 let keyspace = match !is_loading && info::is_requested("keyspace", &args[1..]) {
-                    true => port.keyspace(databases.collect()).await,
+                    true => {
+                        port.keyspace(databases.collect(), info::names_keyspace(&args[1..])).await
+                    }
                     false => None,
                 };
                 info::info(&port.server_info, &port.stats, keyspace, is_loading, &args[1..])
