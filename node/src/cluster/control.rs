@@ -126,20 +126,22 @@ impl Control {
             .collect()
     }
 
-    /// Whether this node must not serve, because it has no agreed time and may yet get it.
-    pub(super) fn awaits_time(&self, document: &Document) -> bool {
+    /// Whether this node has no agreed time, other than while the feature level rises.
+    pub(super) fn lacks_time(&self) -> bool {
         let (clock, mut state) = (self.replica.clock(), self.timekeeping.borrow_mut());
         state.has_served |= clock.is_local();
-        !state.has_served
-            && !clock.is_settled()
-            && state.awaits(self.peers_up(document).into_keys(), self.now_ms())
+        !state.has_served && !clock.is_settled()
+    }
+
+    /// Whether this node must not serve, because it has no agreed time and may yet get it.
+    pub(super) fn awaits_time(&self, document: &Document) -> bool {
+        self.lacks_time() && self.timekeeping.borrow().awaits(self.peers_up(document).into_keys())
     }
 
     /// Whether this node must not serve, because it has no agreed time and the clocks contradict
     /// each other.
     pub(super) fn is_time_disputed(&self) -> bool {
-        let state = self.timekeeping.borrow();
-        state.is_disputed && !state.has_served && !self.replica.clock().is_settled()
+        self.lacks_time() && self.timekeeping.borrow().is_disputed
     }
 
     /// Records the volume's free space. Runs every second, and while a full disk blocks a write.

@@ -63,10 +63,10 @@ pub enum NotServingReason {
     )]
     Starting,
     /// No running member has the cluster time, and their clocks are too far apart to give one.
-    /// Clears when another member answers, or the wrong clock is corrected.
+    /// Clears when enough members agree, or the wrong clock is corrected.
     #[error(
-        "the members that have started disagree about the time by more than 2 s, and too few are \
-         up to tell which clock is right. try: start the other members, or synchronize the clocks \
+        "the members that have started disagree about the time by more than 2 s, and too few \
+         agree to tell which clock is right. try: start the other members, or synchronize the clocks \
          (timedatectl)"
     )]
     ClocksDisagree,

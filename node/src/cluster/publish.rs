@@ -66,6 +66,7 @@ pub(super) fn publish(control: &Control) {
         generation: control.replica.generation().current(),
         confirmed: control.confirmed.get(),
         is_cut_off: is_cut_off(control),
+        lacks_time: control.lacks_time(),
     };
     match (control.views.load().is_cut_off, view.is_cut_off) {
         (false, true) => tracing::warn!("cut off from the other members: sending clients away"),

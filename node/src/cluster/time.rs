@@ -22,6 +22,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Lengthens the interval in a large cluster, and is the interval while the node waits for the time.
 const INTERVAL_PER_MEMBER: Duration = Duration::from_millis(50);
 const ASK_TIMEOUT: Duration = Duration::from_secs(1);
+/// Replaces [`ASK_TIMEOUT`] while the node still has no agreed time after its first seconds.
+const SLOW_ASK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How far the stored fence clock is ahead, to cover the numbers until the next write.
 const FENCE_RESERVE_US: u64 = 2_000_000;
 
@@ -58,11 +60,13 @@ async fn pause(control: &Control, document: &Document, end: Instant) {
 async fn measure(control: &Control, document: &Document) {
     let (clock, me, began_ms) = (control.replica.clock(), control.identity.node, control.now_ms());
     let peers = control.peers_up(document);
-    let asks = peers.iter().map(|(node, address)| ask(control, *node, address));
+    let is_overdue = !clock.is_settled() && control.timekeeping.borrow().has_waited;
+    let deadline = Instant::now() + if is_overdue { SLOW_ASK_TIMEOUT } else { ASK_TIMEOUT };
+    let asks = peers.iter().map(|(node, address)| ask(control, *node, address, deadline));
     let answers = BTreeMap::from_iter(join_all(asks).await.into_iter().flatten());
 
     let mut state = control.timekeeping.borrow_mut();
-    state.record(began_ms, peers.into_keys().map(|node| (node, answers.contains_key(&node))));
+    state.record(began_ms, answers.keys().copied());
 
     let (own, last) = (clock.wall_origin(), clock.time());
     let round = Round {
@@ -95,9 +99,14 @@ async fn measure(control: &Control, document: &Document) {
     state.wrong_clocks = wrong;
 }
 
-async fn ask(control: &Control, node: NodeId, address: &str) -> Option<(NodeId, Sample)> {
+async fn ask(
+    control: &Control,
+    node: NodeId,
+    address: &str,
+    deadline: Instant,
+) -> Option<(NodeId, Sample)> {
     let clock = control.replica.clock();
-    let (sent_us, deadline) = (clock.monotonic_us(), Instant::now() + ASK_TIMEOUT);
+    let sent_us = clock.monotonic_us();
     let reply = control.peers.call(node, address, None, Request::Time, deadline).await;
     let Ok(Reply::Time(reading)) = reply else { return None };
     clock.raise_fences(reading.fence_us);

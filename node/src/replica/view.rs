@@ -112,6 +112,8 @@ pub struct ClusterView {
     pub confirmed: bool,
     /// Whether this node has lost its peers and sends its clients to them.
     pub is_cut_off: bool,
+    /// Whether this node's time goes back only to the clocks of a minority.
+    pub lacks_time: bool,
 }
 
 impl ClusterView {
@@ -128,6 +130,7 @@ impl ClusterView {
             generation: 0,
             confirmed: false,
             is_cut_off: false,
+            lacks_time: false,
         }
     }
 
@@ -170,7 +173,7 @@ impl ClusterView {
         }
         self.formed.as_ref().map(Arc::as_ptr) == other.formed.as_ref().map(Arc::as_ptr)
             && (&self.not_serving_reason, self.left) == (&other.not_serving_reason, other.left)
-            && self.is_cut_off == other.is_cut_off
+            && (self.is_cut_off, self.lacks_time) == (other.is_cut_off, other.lacks_time)
             && members(self).eq(members(other))
     }
 

@@ -185,7 +185,7 @@ fn restarted_majority_takes_the_earliest_of_its_close_clocks() {
 }
 
 #[test]
-fn restarted_nodes_with_distant_clocks_wait_for_a_third_or_a_correction() {
+fn restarted_nodes_with_distant_clocks_wait_for_a_majority_or_a_correction() {
     for (hosts, skew_ms, is_corrected) in
         [(3, -HOUR_MS, false), (3, HOUR_MS, true), (5, -HOUR_MS, false)]
     {
@@ -208,7 +208,8 @@ fn restarted_nodes_with_distant_clocks_wait_for_a_third_or_a_correction() {
             }
             match is_corrected {
                 true => database.set_clock_skew(1, 0),
-                false => database.start(2),
+                // Until the right clocks are a majority of all members.
+                false => (2..hosts / 2 + 2).for_each(|host| database.start(host)),
             }
             sleep_secs(15).await;
             for host in [0, 1] {
@@ -218,6 +219,53 @@ fn restarted_nodes_with_distant_clocks_wait_for_a_third_or_a_correction() {
             }
         });
     }
+}
+
+#[test]
+fn restarted_node_serves_nothing_by_its_own_clock_over_a_slow_link() {
+    for lag_ms in [600, 1_100, 2_000] {
+        run(async {
+            let mut database = cluster(3, &[]).await;
+            database.http(0, Method::PUT, "/v1/kv/b/k?ttl=30m&w=all", "v").await;
+            for (from, to) in [(0, 2), (2, 0), (1, 2), (2, 1)] {
+                database.network_faults.set_lag(from, to, Duration::from_millis(lag_ms));
+            }
+            restart(&mut database, 2, HOUR_MS).await;
+            let mut statuses = Vec::new();
+            for _ in 0..30 {
+                sleep_secs(1).await;
+                statuses.push(database.http(2, Method::GET, "/v1/kv/b/k", "").await.status);
+            }
+            assert!(!statuses.contains(&404), "{lag_ms} ms: {statuses:?}");
+            assert!(lag_ms > 1_100 || statuses.ends_with(&[200]), "{lag_ms} ms: {statuses:?}");
+        });
+    }
+}
+
+#[test]
+fn two_equally_wrong_clocks_of_five_expire_no_redis_key_after_a_full_restart() {
+    run(async {
+        let mut database = cluster(5, &[]).await;
+        database.for_each_number(0, 30, "SET lock# first PX 1800000").await;
+        for host in 0..3 {
+            database.crash(host, Crash::DropAll).await;
+        }
+        restart(&mut database, 3, HOUR_MS).await;
+        restart(&mut database, 4, HOUR_MS).await;
+        for next in [0, 1, 2] {
+            sleep_secs(15).await;
+            for number in 0..30 {
+                for command in ["GET lock#", "SET lock# second NX"] {
+                    let command = command.replace('#', &number.to_string());
+                    let reply = database.command(3, &command).await;
+                    assert!(reply.starts_with('-'), "{command} before host {next}: {reply}");
+                }
+            }
+            database.start(next);
+        }
+        sleep_secs(15).await;
+        assert_eq!(database.command(3, "GET lock1").await, "first");
+    });
 }
 
 #[test]

@@ -7,9 +7,9 @@
 //!   that is the median. A member that does not answer counts as content with the last time.
 //! - Fewer than three clocks have no median, unless they are all. The last cluster time is kept.
 //! - A node that has started adopts a peer's cluster time, or failing that the earliest clock of a
-//!   majority whose clocks are close. Until then it goes by most of the clocks that answer. If those
-//!   are far apart, the time is *disputed*: the earliest would shorten new TTLs, and the latest old
-//!   ones.
+//!   majority whose clocks are close. Until then it goes by most of the clocks that answer. If any
+//!   two of those are far apart, the time is *disputed*: the earliest would shorten new TTLs, the
+//!   latest old ones, and the wrong ones may be the greater number.
 //!
 //! Every clock is expressed by its *origin*: what it showed when this node's monotonic clock showed
 //! zero. An origin is constant until its clock is set. All values are in microseconds.
@@ -134,10 +134,13 @@ impl Round<'_> {
         self.clocks().into_iter().map(|clock| Bounds::exactly(clock.estimate(self.own))).collect()
     }
 
-    /// Whether no time is close to most of the clocks that have answered.
+    /// Whether two of the clocks that have answered are far apart.
     pub fn is_disputed(&self) -> bool {
-        let clocks = self.estimates();
-        median(&clocks, clocks.len()).is_some_and(|range| !range.is_narrow())
+        let span = |a: Bounds, b: Bounds| Bounds {
+            earliest: a.earliest.min(b.earliest),
+            latest: a.latest.max(b.latest),
+        };
+        self.estimates().into_iter().reduce(span).is_some_and(|range| !range.is_narrow())
     }
 }
 
@@ -193,8 +196,9 @@ impl ClusterTime {
         }
         let clocks = round.estimates();
         // If all have answered, waiting would bring nothing more.
-        let is_final =
-            |range: &Bounds| clocks.len() == round.members || round.has_waited && range.is_narrow();
+        let is_final = |range: &Bounds| {
+            range.is_narrow() && (round.has_waited || clocks.len() == round.members)
+        };
         if let Some(range) = median(&clocks, round.members).filter(is_final) {
             return Self { origin: range.earliest, is_agreed: true };
         }

@@ -41,7 +41,8 @@ fn restarted_node_adopts_a_peers_time_or_the_earliest_clock() {
     assert_eq!(started(&round(3, -HOUR, &[sample(0, None), sample(0, None)])), (0, true));
     assert_eq!(started(&round(5, SECOND, &[sample(0, None)])), (0, false), "no majority");
     assert_eq!(started(&round(5, -HOUR, &[sample(0, None), sample(0, None)])), (0, false));
-    assert_eq!(started(&round(2, HOUR, &[sample(0, None)])), (0, true), "all have answered");
+    let all = [sample(0, None)];
+    assert_eq!(started(&Round { has_waited: false, ..round(2, SECOND, &all) }), (0, true));
     assert_eq!(started(&round(3, HOUR, &[])), (HOUR, false));
     assert_eq!(started(&round(1, HOUR, &[])), (HOUR, true));
 }
@@ -49,10 +50,11 @@ fn restarted_node_adopts_a_peers_time_or_the_earliest_clock() {
 #[test]
 fn two_distant_clocks_dispute_the_time() {
     let samples = [sample(0, None)];
-    for (members, own) in [(3, HOUR), (3, -HOUR), (5, -HOUR)] {
+    for (members, own) in [(2, HOUR), (2, -HOUR), (3, HOUR), (3, -HOUR), (5, -HOUR)] {
         let round = round(members, own, &samples);
         assert!(round.is_disputed() && !started(&round).1, "{round:?}");
     }
+    assert!(round(5, 0, &[sample(HOUR, None); 2]).is_disputed(), "the two may be wrong");
     assert!(!round(3, SECOND, &samples).is_disputed());
     assert!(!round(3, 0, &[delayed(0, None, (5_000_000, 0))]).is_disputed());
 }
@@ -171,8 +173,13 @@ proptest! {
     fn no_reading_overflows(wall_us: u64, cluster_us: Option<u64>, count in 2..5_usize) {
         let reading = Reading { wall_us, cluster_us, fence_us: 0 };
         let samples = vec![Sample { reading, sent_us: 1, received_us: 9 }; count - 1];
-        let time = ClusterTime::start(TRUE).after(&round(count, 0, &samples));
-        prop_assert!(time.is_agreed);
+        let round = round(count, 0, &samples);
+        let time = ClusterTime::start(TRUE).after(&round);
+        if count == 2 && cluster_us.is_none() && round.is_disputed() {
+            prop_assert!(!time.is_agreed);
+        } else {
+            prop_assert!(time.is_agreed);
+        }
         prop_assert!(time.error_of_peer(&samples[0]).is_none_or(|error| error.abs() > TOLERANCE_US));
     }
 

@@ -27,6 +27,15 @@ use crate::diagnosis::waits;
 use crate::peer::BATCH_KEYS_MAX;
 use crate::replica::KeyState;
 
+/// Refuses a key of an exact database while a few wrong clocks could decide its expiry.
+fn check_time(plan: Plan) -> Result<Plan, RequestError> {
+    let reason = "it has restarted, and needs a majority of the members to agree on the time";
+    match plan.view.lacks_time && plan.settings.is_exact() {
+        true => Err(RequestError::NotServing { reason: reason.to_owned() }),
+        false => Ok(plan),
+    }
+}
+
 pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: ResultCallback<'_>) {
     let mut keys = std::mem::take(&mut request.keys);
     let (request, mut first) = (&request, 0);
@@ -38,7 +47,7 @@ pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: Re
         let key_count = keys.len();
         for (index, (key, commands)) in keys.iter_mut().enumerate() {
             worker.sampler.count(&request.bucket, key, commands.len());
-            let plan = worker.plan(&request.bucket, key).map(Rc::new);
+            let plan = worker.plan(&request.bucket, key).and_then(check_time).map(Rc::new);
             if plan.as_ref().is_ok_and(|plan| plan.is_at_base_level()) {
                 base_level::scan_everything(commands);
             }
