@@ -56,6 +56,11 @@ impl ClusterClock {
         self.is_agreed.load(Acquire) || self.is_local()
     }
 
+    /// Returns the cluster time in Unix milliseconds, if clients may drop data by it.
+    pub fn settled_ms(&self) -> Option<u64> {
+        self.is_settled().then(|| self.now_us() / 1_000)
+    }
+
     pub fn monotonic_us(&self) -> u64 {
         self.started.elapsed().as_micros() as u64
     }

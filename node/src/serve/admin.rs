@@ -55,7 +55,7 @@ pub fn bind(
         Rc::new(Admin::new(backend, access.clone())),
         Admin::<NodeBackend>::limits(),
         Arc::new(HttpStats::default()),
-        Rc::new(move || replica.now_ms()),
+        Rc::new(move || replica.clock().settled_ms()),
     ));
     let (token, users) = (config.token_file.clone(), shared.config.access.file.clone());
     Ok(async move {

@@ -456,7 +456,7 @@ impl Worker {
         });
         let (limits, stats) = (bounds::http(&config), shared.http_stats.clone());
         let replica = shared.replica.clone();
-        let wall_ms: Rc<dyn Fn() -> u64> = Rc::new(move || replica.now_ms());
+        let wall_ms = Rc::new(move || replica.clock().settled_ms());
         let grace = shared.config.node.grace.0;
         let access = shared.access.for_listener(ClientPort::Http, &http.address());
         let (worker, load) = (coordinator.clone(), pressure.clone());

@@ -56,7 +56,7 @@ async fn serve_input(input: &[u8], chunk_size: usize) -> (ObservedRequests, Vec<
         handler.clone(),
         HttpLimits::default(),
         Arc::new(HttpStats::default()),
-        Rc::new(|| 784_111_777_000),
+        Rc::new(|| Some(784_111_777_000)),
     );
     let (client, serving) = duplex(1 << 20);
     let (mut responses, mut writer) = tokio::io::split(client);

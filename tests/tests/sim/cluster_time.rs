@@ -280,6 +280,8 @@ fn node_that_restarts_alone_takes_writes_but_drops_and_spreads_nothing_by_its_cl
         sleep_secs(20).await;
         assert_eq!(database.http(2, Method::PUT, "/v1/kv/b/new?w=one", "v").await.status, 204);
         assert_eq!(database.metric(2, "kvasir_clock_agreed").await, 0.0);
+        let buckets = database.http(2, Method::GET, "/v1/buckets", "").await;
+        assert_eq!((buckets.status, buckets.header("date")), (200, None), "import would go by it");
         assert_eq!(database.replica(2, "b", "kept").await.expect("a running node").digest, before);
         database.split(&[]);
         sleep_secs(10).await;

@@ -323,7 +323,7 @@ async fn interruptible<T>(
 }
 
 /// Returns the time that backups go by. This machine's clock counts only if the responses have no
-/// `Date`, which every node sends.
+/// `Date`, which a node sends once it has the cluster time.
 fn cluster_time_ms(client: &Client) -> u64 {
     client.cluster_time_ms().unwrap_or_else(now_ms)
 }

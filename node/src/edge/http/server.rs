@@ -96,12 +96,12 @@ pub struct Server<H> {
 }
 
 impl<H: Handler> Server<H> {
-    /// `wall_ms` is the cluster time in Unix milliseconds, for `Date`.
+    /// `wall_ms` is the cluster time in Unix milliseconds, for `Date`, if the node knows it.
     pub fn new(
         handler: Rc<H>,
         limits: HttpLimits,
         stats: Arc<HttpStats>,
-        wall_ms: Rc<dyn Fn() -> u64>,
+        wall_ms: Rc<dyn Fn() -> Option<u64>>,
     ) -> Self {
         let unread_bytes = handler.unread_bytes();
         let dates = Rc::new(DateCache { wall_ms, last: RefCell::default() });
@@ -419,13 +419,13 @@ impl<H: Handler> Server<H> {
 
 /// Caches the `Date` header, formatting it once per second.
 struct DateCache {
-    wall_ms: Rc<dyn Fn() -> u64>,
+    wall_ms: Rc<dyn Fn() -> Option<u64>>,
     last: RefCell<Option<(u64, HeaderValue)>>,
 }
 
 impl DateCache {
     fn now(&self) -> Option<HeaderValue> {
-        let (second, mut last) = ((self.wall_ms)() / 1_000, self.last.borrow_mut());
+        let (second, mut last) = ((self.wall_ms)()? / 1_000, self.last.borrow_mut());
         if last.as_ref().is_none_or(|(cached_second, _)| *cached_second != second) {
             *last = Some((second, http_date(second * 1_000).try_into().ok()?));
         }

@@ -335,7 +335,7 @@ impl Harness {
         let api =
             Api::new(memory.clone(), buckets.clone(), access, api_limits, api_stats, api_pressure);
         let api = Rc::new(api);
-        let server = Server::new(api.clone(), limits, stats.clone(), Rc::new(|| NOW_MS));
+        let server = Server::new(api.clone(), limits, stats.clone(), Rc::new(|| Some(NOW_MS)));
         let drain = watch::channel(false).0;
         Self { memory, buckets, api, server: Rc::new(server), stats, pressure, drain }
     }
