@@ -219,7 +219,14 @@ fn restarted_owner_votes_only_after_volume_is_confirmed() {
         }
         owners[..2].iter().for_each(|host| db.start(*host));
         sleep_secs(20).await;
-        assert_eq!(db.command(owners[0], "GET key").await, "", "a majority of the owners serves");
+        // Over HTTP, because the Redis port also waits for a majority to agree on the time.
+        let (path, client) = ("/v1/kv/redis-0/key", db.client(Duration::from_secs(30)));
+        let read = db.http(owners[0], Method::GET, path, "").await;
+        assert_eq!(read.status, 404, "a majority of the owners serves");
+        let mut create = HttpRequest::new(Method::PUT, path);
+        create.headers.push(("if-none-match", "*".to_owned()));
+        let refused = client.send(&db.servers()[owners[0]], create).await.expect("a response");
+        assert_eq!(refused.status, 503, "{}", refused.text());
         assert!(db.command(owners[0], "SETNX key 1").await.starts_with("-TRYAGAIN"));
         (0..5).filter(|host| !owners[..2].contains(host)).for_each(|host| db.start(host));
         sleep_secs(10).await;
