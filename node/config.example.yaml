@@ -191,7 +191,7 @@ storage:
   # Target size of SSTables in level 1 and deeper.
   table_bytes: 32MiB
   # How often all stored data is read to detect corruption. 0 disables scrubbing.
-  scrub_interval: 168h
+  scrub_interval: 7d
   # Bytes per second that scrubbing reads.
   scrub_rate: 16MiB
   # Disk space reserved for deletes and compaction, limited to a sixteenth of the volume. When less
@@ -232,7 +232,7 @@ repair:
   tree_bits: 20
   # Period over which the whole Merkle tree is verified against the data. With 0, only the parts
   # that may be stale are verified.
-  scrub_interval: 168h
+  scrub_interval: 7d
   # Whether this node automatically rebuilds replicas lost to a corrupted SSTable or to a
   # rolled-back, emptied or outdated volume. If false, run kvasir ring apply rebuild.
   rebuild: true

@@ -5,7 +5,7 @@ import subprocess
 
 from packages import HERE, NPM_INSTALL, TOP, pip_install, run
 
-SPEC = TOP / "node/src/edge/http/openapi.json"
+SPEC = TOP / "node/server/src/edge/http/openapi.json"
 NPM_PACKAGES = ["openapi-typescript@7.13.0", "openapi-fetch@0.17.0", "typescript@5.9.3", "@types/node@20.19.43"]
 
 

@@ -15,11 +15,11 @@ from scenarios import BALANCED, SCENARIOS
 
 def the_manual_runs_as_printed(cluster, packages):
     page = (TOP / "docs/application.md").read_text()
-    # The examples of version 0.8 must keep working too.
+    # The examples of version 0.9 must keep working too.
     if run("git", "rev-parse", "--is-shallow-repository", cwd=TOP) == "true\n":
-        print("  not the examples of 0.8, since this clone is shallow")
+        print("  not the examples of 0.9, since this clone is shallow")
     else:
-        page += run("git", "show", "483c531:docs/application.md", cwd=TOP)
+        page += run("git", "show", "50c127c7:docs/application.md", cwd=TOP)
     examples = re.findall(r"\s*".join(rf"```{kind}\n(.*?)```" for kind in ["python", "typescript", "rust", "text"]), page, re.S)
     assert len(examples) == page.count("```python") == page.count("```typescript") == page.count("```rust") >= 3
     python, typescript, rust, outputs = (

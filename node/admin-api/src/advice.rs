@@ -57,7 +57,7 @@ impl Status {
 
     /// Whether the cluster's feature level lets it accept a loss, and remove a dead member.
     pub fn can_abandon(&self) -> bool {
-        self.feature_level.as_ref().is_some_and(|level| !level.current.is_base())
+        self.feature_level.as_ref().is_some_and(|level| !level.current.is_unnamed())
     }
 
     /// Returns the running operations that recreate a node's replicas, each with that node.
@@ -116,9 +116,7 @@ fn lost_majority(status: &Status) -> Option<Advice> {
             request.command(),
         ));
     }
-    let is_stuck =
-        status.lacks_votes() || (!status.can_abandon() && status.is_beyond_replacement());
-    is_stuck.then(|| say(format!("{problem}; {LOST_MAJORITY}")))
+    status.lacks_votes().then(|| say(format!("{problem}; {LOST_MAJORITY}")))
 }
 
 fn answered_by_given_up(status: &Status) -> Option<Advice> {
@@ -167,12 +165,6 @@ fn recreate(status: &Status, node: NodeId, lead: &str, command: String) -> Advic
              {LOST_MAJORITY}",
             named("partition", &loss.no_replica),
             nodes(&loss.nodes),
-        ));
-    }
-    if !status.can_abandon() {
-        return say(format!(
-            "too few replicas are intact without {}; {LOST_MAJORITY}",
-            nodes(&loss.nodes)
         ));
     }
     let emptied = BTreeSet::from_iter(status.replacements().into_iter().map(|pair| pair.lost));
@@ -246,10 +238,7 @@ fn down_member(status: &Status) -> Option<Advice> {
         Some(spare) => {
             recreate(status, down.id, &lead, Replacement { lost: down.id, by: spare.id }.command())
         }
-        None if status.can_abandon()
-            && !is_reshaping
-            && replicas.is_some_and(|n| machines.len() >= *n as usize) =>
-        {
+        None if !is_reshaping && replicas.is_some_and(|n| machines.len() >= *n as usize) => {
             let lead = format!("{lead} and no empty node will take its place");
             recreate(status, down.id, &lead, format!("kvasir ring apply leave {name}"))
         }

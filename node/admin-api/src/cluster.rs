@@ -53,6 +53,11 @@ pub struct InitRequest {
     pub await_restore: bool,
 }
 
+impl InitRequest {
+    /// The name of a cluster that was given none.
+    pub const DEFAULT_NAME: &str = "kvasir";
+}
+
 /// Bucket settings in a request. Every field is optional.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

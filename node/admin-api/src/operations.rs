@@ -311,8 +311,6 @@ impl From<OperationRefused> for Problem {
             OperationRefused::NotRunning(_) | OperationRefused::NotCancellable(_) => {
                 Problem::new(code::NOT_CANCELLABLE, detail)
             }
-            OperationRefused::FeatureLevel => Problem::new(code::FEATURE_LEVEL_TOO_LOW, detail)
-                .hint("finish the upgrade; `kvasir status` names the nodes that hold it back"),
             OperationRefused::LevelUnreachable { .. } | OperationRefused::LevelsApart { .. } => {
                 Problem::new(code::BAD_REQUEST, detail)
                     .fact("rule", "bucket_levels")

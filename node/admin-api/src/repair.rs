@@ -182,8 +182,7 @@ pub struct TreeStatus {
     pub checked_chunks: u64,
     /// Leaves that were wrong, and repaired.
     pub wrong_leaves: u64,
-    /// Key lookups avoided because the requesting owner had the same leaf hash. Reported since 0.6.
-    #[serde(default)]
+    /// Key lookups avoided because the requesting owner had the same leaf hash.
     pub spared_lookups: u64,
 }
 

@@ -40,7 +40,7 @@ pub struct Status {
     /// TLS on the responding node. `None` if all its connections are plaintext.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsStatus>,
-    /// Access control on the responding node. Nodes before 0.7 do not report it.
+    /// Access control on the responding node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessStatus>,
     /// `None` before the cluster is formed. Nodes before 0.9 do not report it.
@@ -61,7 +61,7 @@ pub struct Status {
     /// Set if the cluster can go on only when members return, or with this request.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub recovery: Option<RecoverRequest>,
-    /// The most urgent thing to do. Nodes before 0.9 do not report it.
+    /// The most urgent thing to do.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub next: Option<Advice>,
 }
@@ -118,8 +118,7 @@ pub struct TlsStatus {
 impl TlsStatus {
     /// Returns the first eight bytes of the text's SHA-256, in hexadecimal.
     pub fn fingerprint(certificates: &str) -> String {
-        let hash = Sha256::digest(certificates);
-        hash[..8].iter().map(|byte| format!("{byte:02x}")).collect()
+        hex::encode(&Sha256::digest(certificates)[..8])
     }
 }
 

@@ -138,7 +138,7 @@ impl Config {
     }
 
     fn validate_feature_level(&self) -> Result<(), ConfigError> {
-        let lowest = FeatureLevel::BASE;
+        let lowest = FeatureLevel::UNNAMED;
         if self.node.feature_level_max.is_some_and(|level| level < lowest.0) {
             let reason = format!("must be at least {lowest}; this version has no lower level");
             return Err(ConfigError::Invalid { field: "node.feature_level_max".into(), reason });

@@ -1,4 +1,7 @@
 //! Human-readable durations and sizes: `500ms`, `2s`, `5m`, `4MiB`, `64KiB`.
+//!
+//! `humantime` is not used. It would accept `1M` as a month and `500us` as less than any timer here
+//! can wait, and it prints `1h 30m`, which the schema's pattern and the operator do not accept.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -90,9 +93,7 @@ fn format_with_unit(
 
 impl fmt::Display for Duration {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // Avoid days, because older nodes may read this output and cannot parse `d`.
-        let units = DURATION_UNITS.into_iter().rev().filter(|(name, _)| *name != "d");
-        let text = format_with_unit(self.as_millis(), units);
+        let text = format_with_unit(self.as_millis(), DURATION_UNITS.into_iter().rev());
         out.write_str(&text.unwrap_or_else(|| "0ms".to_string()))
     }
 }
@@ -161,7 +162,7 @@ mod tests {
         assert_eq!("1024".parse::<Size>().unwrap(), Size(1024));
         assert_eq!("60000ms".parse::<Duration>().unwrap().to_string(), "1m");
         assert_eq!("90".parse::<Duration>().unwrap().to_string(), "90s");
-        assert_eq!("7d".parse::<Duration>().unwrap().to_string(), "168h");
+        assert_eq!("7d".parse::<Duration>().unwrap().to_string(), "7d");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::number;
 const DEPTH_MAX: usize = 64;
 
 /// A reply of a command to a script, or of a script to its client. The order of the variants is the
-/// wire format between nodes. Nodes of version 0.7 support only the RESP2 types.
+/// wire format between nodes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Reply {
     /// No value: `false` in Lua.
@@ -30,14 +30,6 @@ pub enum Reply {
 }
 
 impl Reply {
-    pub fn is_resp2(&self) -> bool {
-        match self {
-            Self::Array(items) => items.iter().all(Self::is_resp2),
-            Self::Map(_) | Self::Set(_) | Self::Double(_) => false,
-            _ => true,
-        }
-    }
-
     #[must_use]
     pub fn to_resp2(&self) -> Self {
         match self {

@@ -350,7 +350,7 @@ impl Levels {
                     runs.push(run(table.scan_as(start, end, READ_AHEAD_BYTES, mode)?));
                 }
             } else {
-                let level = LevelCursor::new_as(tables, start, end, READ_AHEAD_BYTES, mode)?;
+                let level = LevelCursor::new(tables, start, end, READ_AHEAD_BYTES, mode)?;
                 runs.push(run(level));
             }
         }
@@ -452,15 +452,7 @@ impl Levels {
         self.find_where(except, |file| drops.iter().any(|drop| file.may_hold_dropped(drop)))
     }
 
-    /// Returns the level and id of a table outside `except` that has no bucket filter.
-    pub(crate) fn find_without_bucket_filter(
-        &self,
-        except: &BTreeSet<TableId>,
-    ) -> Option<(usize, TableId)> {
-        self.find_where(except, |file| !file.table.has_bucket_filter())
-    }
-
-    fn find_where(
+    pub(crate) fn find_where(
         &self,
         except: &BTreeSet<TableId>,
         predicate: impl Fn(&TableFile) -> bool,

@@ -6,9 +6,9 @@
 //! uses no clock or randomness and treats values as opaque: callers merge values in a closure
 //! passed to `update`, and an [`Observer`] is notified of every change.
 
-pub mod cache;
+mod cache;
 mod change;
-pub mod compaction;
+mod compaction;
 pub mod decoded;
 pub mod disk;
 pub mod durability;
@@ -25,6 +25,7 @@ mod manifest;
 mod memtable;
 mod merge;
 pub mod meta;
+mod migrate;
 pub mod observer;
 mod obsolete;
 pub mod options;
@@ -32,7 +33,7 @@ mod spans;
 pub mod stats;
 pub mod store;
 mod striped;
-pub mod table;
+mod table;
 pub mod ticket;
 mod version;
 

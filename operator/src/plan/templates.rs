@@ -88,7 +88,7 @@ impl<'a> Templates<'a> {
         // Nodes that report no level have the first.
         let saved = self
             .saved()
-            .filter(|old| old.feature_level.or(Some(FeatureLevel::BASE.0.into())) >= level);
+            .filter(|old| old.feature_level.or(Some(FeatureLevel::UNNAMED.0.into())) >= level);
         let mut working = BTreeMap::from_iter(saved.map(|old| (old.rack.clone(), old.clone())));
         for (rack, set) in &self.snapshot.stateful_sets {
             let inputs = &set.inputs_hash;

@@ -77,6 +77,15 @@ fn new_cluster_starts_at_the_latest_level_and_a_late_hold_does_not_lower_it() {
 }
 
 #[test]
+fn new_cluster_with_a_hold_below_the_oldest_level_starts_at_that_level() {
+    run(async {
+        let sim = Sim::formed(4, 1, 1, &["node.feature_level_max=8"]).await;
+        let node = sim.node_id(0).await;
+        assert_level(&sim, 0..1, 9, json!([{"node": node, "why": "held"}])).await;
+    });
+}
+
+#[test]
 fn edited_document_cannot_change_the_level_and_need_not_name_it() {
     for (setting, level, other) in [(HOLD, 9, 10), (RELEASE, 10, 9)] {
         run(async {

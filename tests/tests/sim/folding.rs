@@ -87,15 +87,6 @@ fn read_repair_does_not_bring_pruned_rows_back() {
     });
 }
 
-#[test]
-fn nothing_is_folded_while_an_older_version_may_return() {
-    run(async {
-        let database = incremented_in_six_boots(&["node.feature_level_max=8"]).await;
-        sleep_secs(40).await;
-        assert_eq!(entries(&database, "counter").await, (12, 12));
-    });
-}
-
 /// One client's leaderboard. A score is `None` after a write whose outcome is unknown.
 struct Board {
     scores: BTreeMap<usize, Option<i64>>,

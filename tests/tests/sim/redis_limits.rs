@@ -53,6 +53,8 @@ fn transaction_may_outlast_timeout_and_cursors_fit_floats() {
             }
         }
         assert_eq!((found.len(), BTreeSet::from_iter(&found).len()), (keys, keys));
+        let refused = send_command(&client, 0, &format!("SCAN {}", 1_u64 << 53)).await;
+        assert_eq!(refused, Reply::Error("ERR invalid cursor".to_owned()));
     });
 }
 

@@ -83,23 +83,6 @@ fn no_request_fails_and_removed_replicas_are_erased() {
 }
 
 #[test]
-fn new_operations_wait_for_the_feature_level() {
-    run(async {
-        let sim = Sim::formed(1, 2, 1, &["node.feature_level_max=8"]).await;
-        for (path, body) in [
-            ("/v1/operations", replicas("a", 2, 0)),
-            ("/v1/operations?dryRun=true", replicas("a", 2, 0)),
-            ("/v1/operations", json!({"id": "a", "kind": "update"})),
-            ("/v1/cluster/recover", json!({})),
-        ] {
-            let refused =
-                sim.admin(0, Method::POST, path, Some(body)).await.expect("a response").text();
-            assert!(refused.contains("feature_level_too_low"), "{refused}");
-        }
-    });
-}
-
-#[test]
 fn changed_location_is_reported_until_an_update_applies_it() {
     run(async {
         let mut sim = Sim::formed(1, 2, 1, &[]).await;

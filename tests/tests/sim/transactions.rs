@@ -124,14 +124,12 @@ fn scripts_on_a_key_read_increasing_times_despite_skew() {
 }
 
 #[test]
-fn forwarded_transaction_reads_back_its_ttl_at_both_feature_levels() {
-    for level in ["node.feature_level_max=8", "node.feature_level_max=9"] {
-        run(async {
-            let (database, key) = with_forwarded_key(&[level]).await;
-            let limiter = format!("MULTI; SET {key} 0 NX PX 900; INCR {key}; PTTL {key}; EXEC");
-            assert_eq!(send(&database, 0, &limiter).await, "OK 1 900");
-        });
-    }
+fn forwarded_transaction_reads_back_its_ttl() {
+    run(async {
+        let (database, key) = with_forwarded_key(&[]).await;
+        let limiter = format!("MULTI; SET {key} 0 NX PX 900; INCR {key}; PTTL {key}; EXEC");
+        assert_eq!(send(&database, 0, &limiter).await, "OK 1 900");
+    });
 }
 
 #[test]

@@ -91,6 +91,7 @@ const STORAGE: &[ImportRule] = &[
             "spans",
         ],
     ),
+    ("migrate", &["levels", "table"]),
     ("compaction", &["error", "disk", "options", "merge", "manifest", "table", "levels", "spans"]),
     (
         "store",
@@ -112,6 +113,7 @@ const STORAGE: &[ImportRule] = &[
             "log",
             "memtable",
             "merge",
+            "migrate",
             "manifest",
             "table",
             "levels",
@@ -129,6 +131,7 @@ const STORAGE: &[ImportRule] = &[
 /// and background tasks are on the coordinator's level.
 const NODE: &[ImportRule] = &[
     ("planted", &[]),
+    ("migrate", &[]),
     ("suspension", &["planted"]),
     ("backpressure", &["suspension"]),
     ("remote", &[]),
@@ -138,13 +141,13 @@ const NODE: &[ImportRule] = &[
     ("world", &["remote", "tls"]),
     ("faults", &["world", "config"]),
     ("peer", &["diagnosis", "world", "remote", "tls", "config", "backpressure", "suspension"]),
-    ("replica", &["world", "planted", "config", "peer", "small_files"]),
+    ("replica", &["migrate", "world", "planted", "config", "peer", "small_files"]),
     ("small_files", &[]),
     ("batcher", &[]),
     ("glob", &[]),
     ("time_slice", &["diagnosis"]),
     ("pubsub", &["diagnosis", "glob", "time_slice", "peer", "replica"]),
-    ("cluster", &["world", "planted", "config", "peer", "replica", "small_files"]),
+    ("cluster", &["migrate", "world", "planted", "config", "peer", "replica", "small_files"]),
     ("background", &["batcher", "world", "planted", "config", "peer", "replica", "small_files"]),
     (
         "coordinator",
@@ -262,6 +265,7 @@ const NODE: &[ImportRule] = &[
     (
         "serve",
         &[
+            "migrate",
             "diagnosis",
             "edge/connection_migration",
             "world",
@@ -292,7 +296,6 @@ const NODE: &[ImportRule] = &[
             "edge/stats",
         ],
     ),
-    ("main", &["config", "faults", "serve"]),
 ];
 
 /// `kvasir-certificates`: subjects and keys at the bottom, certificates and the CA above them.
@@ -446,7 +449,7 @@ const CRATES: &[(&str, &str, &[ImportRule], &[&str])] = &[
     ("node/core/src/", "kvasir_core", CORE, &[]),
     ("node/storage/src/", "kvasir_storage", STORAGE, &[]),
     (
-        "node/src/",
+        "node/server/src/",
         "kvasir",
         NODE,
         &[
@@ -455,7 +458,6 @@ const CRATES: &[(&str, &str, &[ImportRule], &[&str])] = &[
             "kvasir_core",
             "kvasir_storage",
             "kvasir_config",
-            "kvasir_cli",
             "kvasir_client",
             "kvasir_script",
         ],

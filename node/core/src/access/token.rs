@@ -63,21 +63,15 @@ impl SecretHash {
         }
         let digits = text.strip_prefix(HASH_PREFIX).ok_or("it does not begin with `sha256:`")?;
         let mut hash = [0; 32];
-        if digits.len() != 64 || !digits.is_ascii() {
-            return Err("it does not have 64 hexadecimal digits");
-        }
-        for (byte, offset) in hash.iter_mut().zip((0..).step_by(2)) {
-            *byte = u8::from_str_radix(&digits[offset..offset + 2], 16)
-                .map_err(|_| "it does not have 64 hexadecimal digits")?;
-        }
+        hex::decode_to_slice(digits, &mut hash)
+            .map_err(|_| "it does not have 64 hexadecimal digits")?;
         Ok(Self(hash))
     }
 }
 
 impl fmt::Display for SecretHash {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(HASH_PREFIX)?;
-        self.0.iter().try_for_each(|byte| write!(out, "{byte:02x}"))
+        write!(out, "{HASH_PREFIX}{}", hex::encode(self.0))
     }
 }
 

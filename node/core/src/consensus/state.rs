@@ -40,7 +40,7 @@ pub struct AcceptorState {
     pub accepted: Option<Vote>,
     /// The rollback marks of the other members.
     pub peers: RollbackMarks,
-    /// The vote for a recovery that this node has not finished applying. Since level 9.
+    /// The vote for a recovery that this node has not finished applying.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub era_vote: Option<EraVote>,
 }
@@ -122,12 +122,11 @@ impl AcceptorState {
         Ok(())
     }
 
-    /// The level that a binary must support to read this state, including undecided proposals.
+    /// The level that a binary must support to open this state, including undecided proposals.
     pub fn feature_level(&self) -> FeatureLevel {
         let accepted = self.accepted.iter().map(|vote| &vote.document);
         let documents = self.chosen.iter().chain(&self.init).chain(accepted);
-        let era = self.era_vote.as_ref().map(|_| FeatureLevel(9));
-        documents.map(|document| document.feature_level).chain(era).max().unwrap_or_default()
+        documents.map(|document| document.feature_level).fold(FeatureLevel::OLDEST, Ord::max)
     }
 
     pub fn own_mark(&self) -> RollbackMark {

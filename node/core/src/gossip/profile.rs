@@ -80,7 +80,7 @@ pub struct ProfileTag(pub [u8; 6]);
 
 impl std::fmt::Debug for ProfileTag {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+        f.write_str(&hex::encode(self.0))
     }
 }
 

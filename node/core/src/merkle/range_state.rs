@@ -21,7 +21,7 @@ pub fn range_state(key: &TokenKey, cluster: ClusterId, subtree: Subtree, sum: u6
     mac.update(&subtree.index.to_be_bytes());
     mac.update(&sum.to_be_bytes());
     let bytes = mac.finalize().into_bytes();
-    bytes[..STATE_BYTES].iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&bytes[..STATE_BYTES])
 }
 
 #[cfg(test)]

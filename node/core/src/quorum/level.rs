@@ -10,9 +10,6 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 use crate::id::NodeId;
 
-// The name before 0.8. Other programs get this type from the CRD types.
-pub use ConsistencyLevel as Level;
-
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ConsistencyLevel {
     /// This many replicas, wherever they are; at least 1.
@@ -87,11 +84,6 @@ impl ConsistencyLevel {
             Self::EachQuorum => Self::EachQuorum,
             Self::Exactly(_) | Self::One | Self::Quorum | Self::All => Self::Quorum,
         }
-    }
-
-    #[deprecated(since = "0.8.0", note = "renamed to `counts_across_datacenters`")]
-    pub const fn adds_up(self) -> bool {
-        self.counts_across_datacenters()
     }
 }
 

@@ -13,6 +13,6 @@ pub mod read_repair;
 pub mod tally;
 
 pub use hedging::{HedgeBudget, ReplicaLatencies};
-pub use level::{ConsistencyLevel, Level, LevelError};
+pub use level::{ConsistencyLevel, LevelError};
 pub use read_repair::ReadReplies;
 pub use tally::{DatacenterShortfall, Joint, QuorumProgress, QuorumTally};

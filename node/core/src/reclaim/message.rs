@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::version::Dot;
 
-/// The first byte of a request. Version 0.7, which erases key by key, sends a lower value.
+/// The first byte of a request. Nodes of 0.9 send and expect it.
 pub const PROTOCOL: u8 = 8;
 
 /// The period in which an owner's confirmations hold. A restart or a lost SSTable ends it.

@@ -14,7 +14,7 @@ pub enum Expiry {
     Never,
     /// Expire at this time, in Unix milliseconds.
     At(u64),
-    /// Expire this many milliseconds after the command runs. Since feature level 9.
+    /// Expire this many milliseconds after the command runs.
     After(u64),
 }
 
@@ -76,17 +76,17 @@ pub enum KeyOp {
     Script(Box<Script>),
     SortedSet(Box<SortedSetOp>),
     List(Box<ListOp>),
-    /// Returns the remaining milliseconds. Since feature level 9.
+    /// Returns the remaining milliseconds.
     GetTtl,
-    /// Returns the size of the key's record. Since feature level 9.
+    /// Returns the size of the key's record.
     GetSize,
-    /// Returns about `count` elements from a cursor on. Since feature level 9.
+    /// Returns about `count` elements from a cursor on.
     Scan {
         kind: RedisType,
         cursor: u64,
         count: u64,
     },
-    /// Returns up to `count` distinct elements, picked by `seed`. Since feature level 9.
+    /// Returns up to `count` distinct elements, picked by `seed`.
     Sample {
         kind: RedisType,
         count: u64,

@@ -19,8 +19,6 @@ pub enum CommandError {
     ValueTooLarge,
     /// The collection would exceed its size limit.
     CollectionTooLarge,
-    /// From a node of 0.8 that still knows a member of 0.7, which has no sorted sets or lists.
-    UpgradePending,
 }
 
 /// What an operation returns.

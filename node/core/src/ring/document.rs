@@ -37,7 +37,7 @@ use crate::id::{ClusterId, NodeId};
 use crate::quorum::ConsistencyLevel;
 use feature_level::FeatureLevel;
 use member::Member;
-use names::{BucketName, TokenSecret, from_hex, hex_u64, to_hex};
+use names::{BucketName, TokenSecret, from_hex, hex_u64};
 use record::{KEPT_OPERATIONS, Operation, OperationRecord, OperationState};
 use recoveries::Recoveries;
 use restore::RestoreLocks;
@@ -79,16 +79,15 @@ pub struct Document {
     #[serde(default, skip_serializing_if = "Clears::is_empty")]
     pub clears: Clears,
     /// The formats and messages that members may use. Never lowered.
-    #[serde(default, skip_serializing_if = "FeatureLevel::is_base")]
+    #[serde(default, skip_serializing_if = "FeatureLevel::is_unnamed")]
     pub feature_level: FeatureLevel,
     /// The holders whose loss an administrator has accepted, sorted by partition index. Empty
-    /// unless an operation is running. Since level 9.
+    /// unless an operation is running.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub abandoned: Vec<(u32, Vec<Holder<NodeId>>)>,
     /// The epoch that last added to `abandoned` ([`Self::loss_epoch`]). Since level 10.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub abandoned_epoch: Option<u64>,
-    /// Since level 9.
     #[serde(default, skip_serializing_if = "Recoveries::is_empty")]
     pub recoveries: Recoveries,
     /// New fencing numbers exceed this. Clears and restores raise it, since they lose the numbers
@@ -145,7 +144,7 @@ pub struct BucketSettings {
     pub ttl: Option<u64>,
     /// How concurrent writes are resolved. Fixed once the bucket is declared.
     pub mode: Mode,
-    /// Which writes are linearizable. Omitted while `off`, since version 0.6 cannot parse it.
+    /// Which writes are linearizable. Omitted while `off`, as in the documents that 0.6 stored.
     #[serde(default, skip_serializing_if = "AtomicMode::is_off")]
     pub atomic: AtomicMode,
 }
@@ -216,7 +215,7 @@ pub struct PartitionEntry {
     /// The replica slots per data center, in order of preference. Each has one owner, and a
     /// *successor* while it moves to another node.
     pub slots: BTreeMap<String, Vec<Slot>>,
-    /// Set while the number of slots changes. Since level 9.
+    /// Set while the number of slots changes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resize: Option<Resize<NodeId>>,
 }
@@ -269,7 +268,7 @@ impl Document {
     /// Returns the last epoch in which replicas were given up, by a recovery or by accepting their
     /// loss. Writes that were acknowledged before it may be gone.
     pub fn loss_epoch(&self) -> Option<u64> {
-        let accepted = if self.feature_level.has_10() || self.feature_level.is_base() {
+        let accepted = if self.feature_level.has_10() {
             self.abandoned_epoch
         } else if self.abandoned.is_empty() {
             // Level 9 keeps no record, so every operation that could have accepted a loss counts.
@@ -336,11 +335,12 @@ impl Document {
     }
 
     /// Whether two members are on one machine, and so must not hold replicas of one partition.
-    /// Placement is per data center, but at the base level nodes refuse any shared machine name.
+    /// Machine names are per data center.
     pub fn share_machine(&self, a: NodeId, b: NodeId) -> bool {
-        self.members.get(&a).zip(self.members.get(&b)).is_some_and(|(a, b)| {
-            a.machine == b.machine && (a.datacenter == b.datacenter || self.feature_level.is_base())
-        })
+        self.members
+            .get(&a)
+            .zip(self.members.get(&b))
+            .is_some_and(|(a, b)| a.machine == b.machine && a.datacenter == b.datacenter)
     }
 
     /// Whether the node owns or is receiving any replica.
@@ -424,13 +424,13 @@ impl DocumentHash {
 
 impl fmt::Display for DocumentHash {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&to_hex(&self.0))
+        out.write_str(&hex::encode(self.0))
     }
 }
 
 impl fmt::Debug for DocumentHash {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str(&to_hex(&self.0[..4]))
+        out.write_str(&hex::encode(&self.0[..4]))
     }
 }
 

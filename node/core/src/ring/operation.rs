@@ -59,9 +59,6 @@ pub fn plan_for(
     if let Some(recorded) = find_recorded(parent, id, operation, replaces)? {
         return Ok(recorded);
     }
-    if operation.needs_level_9() && parent.feature_level.is_base() {
-        return Err(OperationRefused::FeatureLevel);
-    }
     let leaves_with_data = operation.kind == OperationKind::Leave && operation.rebalance;
     if !operation.also.is_empty() && !leaves_with_data {
         return Err(OperationRefused::Malformed(

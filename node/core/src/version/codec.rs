@@ -54,7 +54,7 @@ pub const ENVELOPE_VERSION: u8 = 4;
 
 /// The layout for sets with a list, or with members or increments of a sorted set.
 pub const ORDERED_VERSION: u8 = 6;
-/// The layout for sets with folded increments. Since feature level 9.
+/// The layout for sets with folded increments.
 pub const FOLDED_VERSION: u8 = 7;
 
 /// Each bit of an envelope's second byte announces a field.

@@ -44,7 +44,7 @@ pub struct Register<S> {
     pub last: Dot,
     /// For each recent proposer, its last ballot whose commands were applied. Sorted ascending.
     pub receipts: Vec<Ballot>,
-    /// The last script time or fencing number, in Unix microseconds. Since feature level 9.
+    /// The last script time or fencing number, in Unix microseconds.
     pub clock_us: Option<u64>,
     /// The proposal while it is accepted but not committed. Reads do not return it.
     pub open: Option<Arc<S>>,

@@ -93,7 +93,7 @@ impl SiblingSet {
         self.is_large
     }
 
-    /// Sets the mark if `is_large`. It stays until the record is erased. Since feature level 9.
+    /// Sets the mark if `is_large`. It stays until the record is erased.
     #[must_use]
     pub fn marked_large(self, is_large: bool) -> Self {
         Self { is_large: self.is_large || is_large, ..self }

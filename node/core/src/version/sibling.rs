@@ -131,7 +131,7 @@ impl Payload {
         matches!(self, Self::KeepTtl(_) | Self::List { keeps_ttl: true, .. })
     }
 
-    /// Whether this is a list or belongs to a sorted set. Versions before 0.8 cannot read these.
+    /// Whether this is a list or belongs to a sorted set.
     pub fn is_ordered_type(&self) -> bool {
         matches!(self, Self::Scored { .. } | Self::List { .. })
     }

@@ -6,9 +6,6 @@
 //! stalled or about to be, because finishing quickly then helps them most. Each chunk is delayed by
 //! at most [`PAUSE_MS`] plus one sync, which bounds the slowdown.
 
-// Other programs know it by this path too.
-pub use crate::disk::PIECE_BYTES;
-
 /// The longest pause after a chunk: about the time it takes to write one.
 pub const PAUSE_MS: u64 = 4;
 
@@ -30,10 +27,6 @@ pub struct StoreLoad {
     /// Number of frozen memtables at which updates stall.
     pub frozen_max: usize,
 }
-
-/// The name of [`StoreLoad`] before 0.8.
-#[deprecated(since = "0.8.0", note = "renamed to `StoreLoad`")]
-pub type Scene = StoreLoad;
 
 impl StoreLoad {
     /// Whether updates are stalled on background work, or soon will be.

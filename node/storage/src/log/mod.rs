@@ -36,7 +36,7 @@ use crate::stats::Counter;
 use crate::ticket::Ticket;
 use bytes::Bytes;
 use record::ChangeRef;
-use segment::{FIRST_RECORD_OFFSET, SEGMENT, VERSION_WITHOUT_FRAGMENTS};
+use segment::FIRST_RECORD_OFFSET;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -108,8 +108,6 @@ struct LogBuffer {
     sleepers: usize,
     sync_due: bool,
     new_segment_due: bool,
-    /// The format version of that segment and all later ones.
-    version: u32,
 }
 
 /// A completed segment, with the sequence number of its last record.
@@ -361,17 +359,13 @@ impl LogBuffer {
             sleepers: 0,
             sync_due: false,
             new_segment_due: false,
-            version: VERSION_WITHOUT_FRAGMENTS,
         }
     }
 
     /// Encodes a record at the end of the buffer and returns its sequence number.
     fn append(&mut self, key: &TableKey, change: ChangeRef<'_>, segment_bytes: u64) -> u64 {
         self.last += 1;
-        let mut due = std::mem::take(&mut self.new_segment_due);
-        if matches!(change, ChangeRef::Fragment(_)) {
-            due |= std::mem::replace(&mut self.version, SEGMENT.version) != SEGMENT.version;
-        }
+        let due = std::mem::take(&mut self.new_segment_due);
         if self.end > FIRST_RECORD_OFFSET as u64 && (due || self.end >= segment_bytes) {
             (self.segment, self.end, self.segment_synced) =
                 (self.segment + 1, FIRST_RECORD_OFFSET as u64, 0);
@@ -379,8 +373,7 @@ impl LogBuffer {
         if self.batches.last().is_none_or(|batch| batch.segment != self.segment) {
             let bytes = std::mem::take(&mut self.recycled);
             let (segment, offset, first) = (self.segment, self.end, self.last);
-            let version = self.version;
-            self.batches.push(Batch { segment, version, offset, first, last: first, bytes });
+            self.batches.push(Batch { segment, offset, first, last: first, bytes });
         }
         let length = record::framed_bytes(key, change);
         if let Some(batch) = self.batches.last_mut() {

@@ -21,8 +21,6 @@ use crate::error::IoFailure;
 use std::path::{Path, PathBuf};
 
 pub(super) const SEGMENT: FileKind = FileKind { magic: *b"KVLOG\0\0\n", version: 3 };
-/// Segments are written in this version until the first fragment, so that 0.8 can replay them.
-pub(super) const VERSION_WITHOUT_FRAGMENTS: u32 = 2;
 
 /// The size of the segment header.
 pub(crate) const FIRST_RECORD_OFFSET: usize = FRAME_BYTES + 8;
@@ -48,7 +46,7 @@ impl Segment {
     pub(super) fn create(
         disk: &dyn Disk,
         dir: &Path,
-        (id, version): (u64, u32),
+        id: u64,
         first_sequence: u64,
         bytes_max: u64,
     ) -> Result<Self, IoFailure> {
@@ -63,8 +61,7 @@ impl Segment {
             Err(failure) if failure.is_full() => {}
             reserved => reserved?,
         }
-        let header =
-            envelope::seal(&FileKind { version, ..SEGMENT }, id, &first_sequence.to_le_bytes());
+        let header = envelope::seal(&SEGMENT, id, &first_sequence.to_le_bytes());
         file.append(&header).map_err(failed("append"))?;
         file.sync().map_err(|error| sync_failure(&path, "sync", &error))?;
         disk.sync_dir(dir).map_err(|error| sync_failure(dir, "sync the directory", &error))?;
@@ -150,12 +147,10 @@ mod tests {
     #[test]
     fn segment_is_page_aligned_until_closed() {
         let temp_dir = tempfile::tempdir().unwrap();
-        let mut segment =
-            Segment::create(&RealDisk, temp_dir.path(), (1, SEGMENT.version), 1, 1 << 20).unwrap();
+        let mut segment = Segment::create(&RealDisk, temp_dir.path(), 1, 1, 1 << 20).unwrap();
         let stored = || std::fs::read(segment_path(temp_dir.path(), 1)).unwrap();
         let batch = Batch {
             segment: 1,
-            version: SEGMENT.version,
             offset: FIRST_RECORD_OFFSET as u64,
             first: 1,
             last: 1,

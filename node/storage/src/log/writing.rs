@@ -11,8 +11,6 @@ use std::sync::{MutexGuard, PoisonError};
 /// Encoded records that are contiguous in one segment.
 pub(super) struct Batch {
     pub(super) segment: u64,
-    /// The format version of the segment.
-    pub(super) version: u32,
     pub(super) offset: u64,
     pub(super) first: u64,
     pub(super) last: u64,
@@ -173,9 +171,9 @@ impl Log {
                 self.release(0);
             }
             if writer.segment.is_none() {
-                let (name, first) = ((batch.segment, batch.version), batch.first);
+                let (id, first) = (batch.segment, batch.first);
                 let created =
-                    Segment::create(&*self.disk, &self.dir, name, first, self.segment_bytes)?;
+                    Segment::create(&*self.disk, &self.dir, id, first, self.segment_bytes)?;
                 self.metrics.syncs.add(1);
                 self.metrics.bytes_on_disk.add(created.length());
                 writer.segment = Some(created);

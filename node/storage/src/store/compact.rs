@@ -11,6 +11,7 @@ use crate::error::{IoFailure, ReadError};
 use crate::levels::{Levels, TableFile};
 use crate::locks::lock;
 use crate::maintenance::Lane;
+use crate::migrate;
 use crate::spans::Spans;
 use crate::table::{TableError, TableId, TableMeta};
 use std::sync::Arc;
@@ -49,7 +50,7 @@ impl Engine {
             .or_else(|| {
                 push_down(&metas, &limits, &damaged).filter(|_| self.is_mostly_garbage(levels))
             })
-            .or_else(|| levels.find_without_bucket_filter(&damaged).map(rewrite_in_place))
+            .or_else(|| migrate::outdated_table(levels, &damaged).map(rewrite_in_place))
     }
 
     /// Whether the tables hold more garbage than live data. While writes are arriving, up to a

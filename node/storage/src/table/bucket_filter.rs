@@ -85,7 +85,6 @@ impl BucketFilterBuilder {
 }
 
 impl Table {
-    /// False for tables written before version 0.7.
     pub(crate) fn has_bucket_filter(&self) -> bool {
         self.properties.cell_shift.is_some()
     }

@@ -23,19 +23,9 @@ pub struct LevelCursor {
 }
 
 impl LevelCursor {
-    /// Returns a cursor at the first entry of a range of encoded keys. See [`Table::scan`] for
-    /// `read_ahead_bytes`. Tables entirely before the range are not opened.
+    /// Returns a cursor at the first entry of a range of encoded keys. See [`Table::scan_as`] for
+    /// the last two arguments. Tables entirely before the range are not opened.
     pub fn new(
-        tables: impl IntoIterator<Item = Arc<Table>>,
-        start: Bound<&[u8]>,
-        end: Bound<&[u8]>,
-        read_ahead_bytes: usize,
-    ) -> Result<LevelCursor, TableError> {
-        Self::new_as(tables, start, end, read_ahead_bytes, ReadMode::Blocking)
-    }
-
-    /// Like [`new`](Self::new), with an explicit read mode. See [`Table::scan_as`].
-    pub fn new_as(
         tables: impl IntoIterator<Item = Arc<Table>>,
         start: Bound<&[u8]>,
         end: Bound<&[u8]>,

@@ -3,7 +3,7 @@
 //! An entry is (encoded [`TableKey`](crate::TableKey), sequence number, value or erase marker).
 //! Entries are sorted by key, then newest first. Because keys begin with the ring hash, a partition
 //! is one contiguous byte range of a table. A table is written once by [`TableWriter`], opened as
-//! [`Table`], and read with [`Table::get`] or [`TableCursor`].
+//! [`Table`], and read with [`Table::find`] or a [`Cursor`].
 //!
 //! Invariants: data is returned only after its checksum, which covers content, table id and offset,
 //! was verified; an open table never changes; a store never reuses a table id.
@@ -36,14 +36,12 @@ mod varint;
 mod writer;
 
 pub(crate) use block::key_prefix;
-pub use bloom_filter::DEFAULT_BITS_PER_KEY;
 pub(crate) use bloom_filter::filter_hash;
 pub use codec::Compression;
-pub use cursor::{Cursor, TableCursor};
+pub use cursor::Cursor;
 pub use error::TableError;
-pub use index::ResidentBudget;
 pub use level::LevelCursor;
-pub use lookup::{Absence, Lookup, Probe, ReadMode, TableContext, TableCounters, TableStats};
+pub use lookup::{Absence, Lookup, Probe, ReadMode, TableContext};
 pub use reader::Table;
 pub use scrub::ScrubReport;
 pub(crate) use shared_bloom_filter::SharedFilter;

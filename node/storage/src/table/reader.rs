@@ -16,10 +16,9 @@ use super::lookup::{Absence, Lookup, Probe, ReadMode, TableContext};
 use super::uncached_lookup::{BlockLookup, is_small};
 use super::{TableError, TableId, TableMeta};
 use crate::disk::RandomRead;
-use crate::error::Damage;
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
 
 /// An open table, shared by readers. The file stays readable after it is unlinked.
 pub struct Table {
@@ -53,11 +52,6 @@ impl Table {
         self.properties.meta.id
     }
 
-    /// The path given to `open`.
-    pub fn path(&self) -> &Path {
-        &self.path
-    }
-
     pub fn meta(&self) -> &TableMeta {
         &self.properties.meta
     }
@@ -69,12 +63,14 @@ impl Table {
 
     /// Returns the filter pages found unusable so far. They cause extra reads, but never wrong
     /// results.
-    pub fn faults(&self) -> Vec<Damage> {
-        let faults = self.faults.lock().unwrap_or_else(PoisonError::into_inner);
+    #[cfg(test)]
+    pub fn faults(&self) -> Vec<crate::error::Damage> {
+        let faults = self.faults.lock().expect("no test has panicked");
         faults.iter().map(|(offset, reason)| self.damage(*offset, reason.clone())).collect()
     }
 
     /// Returns the newest entry for an encoded key.
+    #[cfg(test)]
     pub fn get(&self, key: &[u8], mode: ReadMode) -> Result<Lookup, TableError> {
         self.find(&Probe::new(key), u64::MAX, mode)
     }
@@ -289,15 +285,5 @@ impl Table {
             BlockLocation::Absent => Ok(None),
             BlockLocation::NeedsDisk => Err(TableError::NeedsDisk),
         }
-    }
-
-    /// Returns the size of the data blocks that a scan of `first..last` would read, to within one
-    /// block. May read the index.
-    pub fn bytes_between(&self, first: &[u8], last: &[u8]) -> Result<u64, TableError> {
-        let end = self.properties.data_end;
-        let block = |key| self.block_handle_for(key, ReadMode::Blocking);
-        let from = block(first)?.map_or(end, |handle| handle.offset);
-        let to = block(last)?.and_then(BlockHandle::end).unwrap_or(end);
-        Ok(to.saturating_sub(from))
     }
 }

@@ -191,11 +191,6 @@ impl TableWriter {
         self.entries
     }
 
-    /// Key of the last entry; empty before the first.
-    pub fn last_key(&self) -> &[u8] {
-        &self.last
-    }
-
     /// Syncs the completed blocks, to shorten the final sync. After an error the table is unusable.
     pub fn sync(&mut self) -> Result<(), TableError> {
         self.flush_buffer()?;

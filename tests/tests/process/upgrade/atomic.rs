@@ -1,4 +1,4 @@
-//! Atomic operations work on the data of an old version, also if it had them off, as 0.6 did.
+//! Atomic operations work on the data of an old version.
 
 use bytes::Bytes;
 use futures_util::future::join_all;

@@ -186,6 +186,42 @@ fn upgrade_with_a_held_level_takes_writes_and_rolls_back() {
 
 #[test]
 #[ignore = "builds an old version: tests/run upgrade"]
+fn cluster_that_is_held_at_level_8_is_told_the_step_and_can_take_it() {
+    run(async {
+        let mut cluster = Cluster::on_loopback(&["dc1"; 3], &["workers.count=1"]);
+        cluster.enable_redis();
+        for node in &mut cluster.nodes {
+            node.program = Some(OLD_KVASIR.clone());
+            node.env_vars.push(("KVASIR_FEATURE_LEVEL_MAX".into(), "8".into()));
+        }
+        cluster.start_all().await;
+        cluster.form(3, 3).await;
+        atomic::fill(&cluster).await;
+
+        terminate(&mut cluster, 0).await;
+        cluster.nodes[0].program = None;
+        for refusal in ["is held at feature level 8", "or holds that level"] {
+            cluster.spawn(0);
+            assert_eq!(cluster.wait(0), Some(2));
+            assert!(cluster.log(0).contains(refusal), "{}", cluster.log(0));
+            cluster.nodes[0].env_vars.retain(|(name, _)| name != "KVASIR_FEATURE_LEVEL_MAX");
+        }
+        cluster.nodes[0].program = Some(OLD_KVASIR.clone());
+        cluster.restart(0).await;
+        for node in 1..3 {
+            cluster.nodes[node].env_vars.pop();
+            switch(&mut cluster, node, true).await;
+        }
+        let level = async || cluster.metric(0, "kvasir_ring_feature_level").await;
+        eventually(async || (level().await == 9.0).then_some(()).ok_or("level 8".into())).await;
+        switch(&mut cluster, 0, false).await;
+        wait_until_safe(&cluster).await;
+        atomic::assert_works(&cluster).await;
+    });
+}
+
+#[test]
+#[ignore = "builds an old version: tests/run upgrade"]
 fn old_nodes_are_refused_once_the_level_has_risen() {
     run(async {
         let mut cluster = old_cluster((4, 3)).await;

@@ -1,6 +1,5 @@
 //! Rolling upgrades from 0.9 to this build, under HTTP and Redis load on old and new nodes alike.
-//! Nothing acknowledged may be lost, and every node must serve in every mixed state. Earlier
-//! versions cannot run alongside this build, so such a cluster is stopped and upgraded as a whole.
+//! Nothing acknowledged may be lost, and every node must serve in every mixed state.
 
 mod atomic;
 mod clients;
@@ -76,10 +75,7 @@ impl Rollout {
 
     async fn run(mut self, counters: &[&str]) {
         self.probes.write_and_read(&self.cluster, Level::All).await;
-        match is_from("0.9.") {
-            true => self.roll(counters).await,
-            false => self.upgrade_at_once().await,
-        }
+        self.roll(counters).await;
         feature_level::wait_for(&self.cluster, 10, &[]).await;
         FLUSHED_LAST.count_and_flush(&self.cluster).await;
         ttls::check(&self.cluster).await;
@@ -87,31 +83,6 @@ impl Rollout {
         ordered_types::assert_work(&self.cluster, "upgraded").await;
         self.probes.read_all(&self.cluster).await;
         self.clients.finish(&self.cluster).await;
-    }
-
-    async fn upgrade_at_once(&mut self) {
-        let Self { cluster, clients, .. } = self;
-        clients.assert_served(cluster).await;
-        clients.stop().await;
-        for node in cluster.running() {
-            terminate(cluster, node).await;
-            cluster.nodes[node].program = None;
-            if node == 0 {
-                cluster.spawn(0);
-                let is_refused = |log: String| log.contains("upgrade it to 0.8");
-                eventually(async || is_refused(cluster.log(0)).then_some(()).ok_or(cluster.log(0)))
-                    .await;
-                cluster.kill(0);
-            }
-        }
-        cluster.start_all().await;
-        wait_until_safe(cluster).await;
-        clients.assert_nothing_lost(cluster).await;
-        // Five rounds in all give the final check the 1,000 operations that it demands.
-        for _ in 0..4 {
-            clients.assert_served(cluster).await;
-        }
-        ttls::extend_in_mixed_cluster(cluster).await;
     }
 
     /// Upgrades one node after the other. Halfway, each metric in `counters` must be above zero on
@@ -173,10 +144,6 @@ impl Rollout {
         }
         assert!(sum > 0.0, "{counter} is 0 on nodes {nodes:?}");
     }
-}
-
-fn is_from(version: &str) -> bool {
-    OLD_VERSION.starts_with(version)
 }
 
 /// Polls until `check` passes, and panics with its last error if it never does.

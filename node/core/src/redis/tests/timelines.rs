@@ -42,7 +42,7 @@ fn timeline_layout_is_frozen() {
     writer.write(20, KeyOp::SetExpiry(Expiry::At(30)));
     writer.write(40, KeyOp::IncrBy(None, 1));
     writer.write(50, KeyOp::SetExpiry(Expiry::At(60)));
-    let hex = String::from_iter(writer.1.set.encode().iter().map(|byte| format!("{byte:02x}")));
+    let hex = hex::encode(writer.1.set.encode());
     assert_eq!(
         hex,
         [

@@ -84,7 +84,7 @@ impl Document {
         require(!self.cluster_id.is_nil(), "clusterId", "is nil")?;
         require(is_name(&self.cluster_name), "clusterName", "must be 1 to 128 printable bytes")?;
         require(
-            (FeatureLevel::BASE..=FeatureLevel::LATEST).contains(&self.feature_level),
+            (FeatureLevel::UNNAMED..=FeatureLevel::LATEST).contains(&self.feature_level),
             "featureLevel",
             "is not supported by this version",
         )?;
@@ -153,8 +153,6 @@ impl Document {
         for (id, record) in &self.operations {
             let problem = if !is_name(id) {
                 "has an id that is not 1 to 128 printable bytes"
-            } else if record.operation.needs_level_9() && self.feature_level.is_base() {
-                "needs feature level 9"
             } else if record.started == 0 || record.started > self.epoch {
                 "was not started between epoch 1 and this one"
             } else if match record.is_running() {
@@ -176,9 +174,9 @@ impl Document {
         let running = self.operations.values().filter(|record| record.is_running()).count();
         require(running <= MAX_RUNNING, "operations", "at most 8 may run at once")?;
         require(
-            self.abandoned.is_empty() || (running > 0 && !self.feature_level.is_base()),
+            self.abandoned.is_empty() || running > 0,
             "abandoned",
-            "needs feature level 9 and a running operation",
+            "needs a running operation",
         )?;
         require(
             self.abandoned_epoch.is_none_or(|at| at <= self.epoch && self.feature_level.has_10()),

@@ -13,13 +13,16 @@ use serde::{Deserialize, Serialize};
 pub struct FeatureLevel(pub u8);
 
 impl FeatureLevel {
-    /// The level of a document that names none, and the lowest at which this build runs.
-    pub const BASE: Self = Self(8);
+    /// The level of a stored document that names none. It is part of that document's hash, so it
+    /// never changes. No request is served at this level.
+    pub const UNNAMED: Self = Self(8);
+    /// The lowest level at which this build serves, and which its peers must support.
+    pub const OLDEST: Self = Self(9);
     /// The highest level that this build supports.
     pub const LATEST: Self = Self(10);
 
-    pub fn is_base(&self) -> bool {
-        *self == Self::BASE
+    pub fn is_unnamed(&self) -> bool {
+        *self == Self::UNNAMED
     }
 
     /// Whether the formats and messages of version 0.10 may be used.
@@ -28,16 +31,17 @@ impl FeatureLevel {
     }
 
     /// Returns the highest level that this build and all these nodes allow. A node that has not
-    /// responded (`None`) may run any version.
+    /// responded (`None`) may run any version that this build talks to.
     pub fn confirmed_by(nodes: impl IntoIterator<Item = Option<LevelSupport>>) -> Self {
-        let allowed = nodes.into_iter().map(|node| node.map_or(Self::BASE, LevelSupport::allowed));
-        allowed.min().unwrap_or(Self::BASE).clamp(Self::BASE, Self::LATEST)
+        let allowed =
+            nodes.into_iter().map(|node| node.map_or(Self::OLDEST, LevelSupport::allowed));
+        allowed.min().unwrap_or(Self::OLDEST).min(Self::LATEST)
     }
 }
 
 impl Default for FeatureLevel {
     fn default() -> Self {
-        Self::BASE
+        Self::UNNAMED
     }
 }
 
@@ -71,9 +75,10 @@ mod tests {
         let node = |supported, held: Option<u8>| {
             Some(LevelSupport { supported: FeatureLevel(supported), held: held.map(FeatureLevel) })
         };
-        for other in [None, node(7, None), node(8, None), node(9, Some(8)), node(8, Some(9))] {
-            assert_eq!(FeatureLevel::confirmed_by([node(9, None), other]), FeatureLevel::BASE);
+        for other in [node(8, None), node(9, Some(8)), node(8, Some(9))] {
+            assert_eq!(FeatureLevel::confirmed_by([node(9, None), other]), FeatureLevel(8));
         }
+        assert_eq!(FeatureLevel::confirmed_by([node(10, None), None]), FeatureLevel(9));
         assert_eq!(FeatureLevel::confirmed_by([node(9, Some(9)), node(10, None)]), FeatureLevel(9));
         assert_eq!(FeatureLevel::confirmed_by([node(200, None)]), FeatureLevel::LATEST);
     }

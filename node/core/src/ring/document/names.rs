@@ -38,15 +38,7 @@ impl BucketName {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let mut bytes = Vec::with_capacity(text.len());
-        let mut rest = text.as_bytes().iter().copied();
-        while let Some(byte) = rest.next() {
-            bytes.push(match byte {
-                b'%' => hex_digit(rest.next()?)? << 4 | hex_digit(rest.next()?)?,
-                _ => byte,
-            });
-        }
-        let name = Self::new(&bytes)?;
+        let name = Self::new(&Vec::from_iter(percent_encoding::percent_decode_str(text)))?;
         (name.to_string() == text).then_some(name)
     }
 }
@@ -97,7 +89,7 @@ impl fmt::Debug for TokenSecret {
 
 impl Serialize for TokenSecret {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&to_hex(&self.0))
+        serializer.serialize_str(&hex::encode(self.0))
     }
 }
 
@@ -113,7 +105,7 @@ pub(crate) mod hex_u64 {
     use super::*;
 
     pub fn serialize<S: Serializer>(value: &u64, serializer: S) -> Result<S::Ok, S::Error> {
-        serializer.serialize_str(&to_hex(&value.to_be_bytes()))
+        serializer.serialize_str(&hex::encode(value.to_be_bytes()))
     }
 
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
@@ -124,30 +116,11 @@ pub(crate) mod hex_u64 {
     }
 }
 
-pub(crate) fn to_hex(bytes: &[u8]) -> String {
-    const DIGITS: &[u8; 16] = b"0123456789abcdef";
-    bytes
-        .iter()
-        .flat_map(|byte| [DIGITS[usize::from(byte >> 4)], DIGITS[usize::from(byte & 15)]])
-        .map(char::from)
-        .collect()
-}
-
 /// Decodes exactly `2 * N` lower-case hexadecimal digits.
 pub(crate) fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
-    let digits = text.as_bytes();
-    if digits.len() != 2 * N || digits.iter().any(u8::is_ascii_uppercase) {
-        return None;
-    }
     let mut bytes = [0; N];
-    for (byte, pair) in bytes.iter_mut().zip(digits.chunks(2)) {
-        *byte = hex_digit(pair[0])? << 4 | hex_digit(pair[1])?;
-    }
-    Some(bytes)
-}
-
-fn hex_digit(digit: u8) -> Option<u8> {
-    char::from(digit).to_digit(16).map(|value| value as u8)
+    hex::decode_to_slice(text, &mut bytes).ok()?;
+    (!text.contains(char::is_uppercase)).then_some(bytes)
 }
 
 #[cfg(test)]
@@ -180,7 +153,7 @@ mod tests {
 
         #[test]
         fn hex_round_trips(bytes: [u8; 32]) {
-            prop_assert_eq!(from_hex::<32>(&to_hex(&bytes)), Some(bytes));
+            prop_assert_eq!(from_hex::<32>(&hex::encode(bytes)), Some(bytes));
         }
     }
 }

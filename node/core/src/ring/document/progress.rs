@@ -22,7 +22,7 @@ pub const MAX_PROOFS: usize = 1_024;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct OperationProgress {
-    /// The dead member whose replicas are rebuilt: in a replace, or in its leave (since level 9).
+    /// The dead member whose replicas are rebuilt: in a replace, or in its leave.
     pub replaces: Option<NodeId>,
     /// The operation was cancelled. Moves in their first step are undone, and later ones complete.
     pub cancelling: bool,
@@ -54,7 +54,7 @@ pub struct MoveRecord {
     pub from: NodeId,
     /// The new owner. In a rebuild or a resize, this equals `from`.
     pub to: NodeId,
-    /// Set if the move changes the number of slots. Since level 9.
+    /// Set if the move changes the number of slots.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub resize: Option<Resize<NodeId>>,
     pub stage: MoveStage,

@@ -32,7 +32,7 @@ pub enum OperationKind {
     Drain,
     /// All replicas are compared.
     Repair,
-    /// The replication factors change. Since level 9, like the following kinds.
+    /// The replication factors change.
     Replicas,
     /// Members take the machine, rack, zone and weight of their configuration.
     Update,
@@ -72,10 +72,6 @@ impl Operation {
     /// Whether the operation changes the number of slots.
     pub fn reshapes(&self) -> bool {
         matches!(self.kind, OperationKind::Replicas | OperationKind::Recover)
-    }
-
-    pub fn needs_level_9(&self) -> bool {
-        self.reshapes() || self.kind == OperationKind::Update
     }
 
     /// Returns the members that must own nothing after a leave or a drain. Empty for other kinds.

@@ -4,7 +4,7 @@
 //! A node serves a request only under the entry version that it has persisted. An older request is
 //! rejected; a newer one makes the node fetch and persist the newer cluster document first
 //! ([`admit`]). A request holds a guard from this check until its change is visible, and the node
-//! counts as fenced only once no older request still holds one (`node/src/replica/view.rs`).
+//! counts as fenced only once no older request still holds one (`node/server/src/replica/view.rs`).
 
 use super::stage::{Holder, SlotStage};
 

@@ -99,12 +99,6 @@ pub fn accept(
     accepted: &BTreeSet<NodeId>,
     replicas: &ReplicaHealth,
 ) -> Result<(), OperationRefused> {
-    if child.feature_level.is_base() {
-        return Err(OperationRefused::Malformed(
-            "accepting a loss needs feature level 9; bring the other owners back, or restore a \
-             backup into a new cluster",
-        ));
-    }
     let loss = losses(child, replicas).remove(&node).unwrap_or_default();
     let mut abandoned = BTreeMap::from_iter(std::mem::take(&mut child.abandoned));
     let mut is_new = false;

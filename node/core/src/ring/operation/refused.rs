@@ -46,8 +46,6 @@ pub enum OperationRefused {
         "operation {0} gives partitions the replicas that the cluster is set to, so it cannot be cancelled"
     )]
     NotCancellable(String),
-    #[error("this operation needs feature level 9")]
-    FeatureLevel,
     #[error("r={r} and w={w} of {what} cannot be reached with a total of {replicas} replicas")]
     LevelUnreachable { what: String, r: ConsistencyLevel, w: ConsistencyLevel, replicas: u32 },
     #[error("with {replicas} replicas, r={r} and w={w} of {what} would let reads miss writes")]

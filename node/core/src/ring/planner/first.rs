@@ -45,7 +45,7 @@ impl Document {
             operations: BTreeMap::new(),
             restores: Default::default(),
             clears: Default::default(),
-            feature_level: Default::default(),
+            feature_level: crate::ring::FeatureLevel::OLDEST,
             abandoned: Vec::new(),
             abandoned_epoch: None,
             recoveries: Default::default(),

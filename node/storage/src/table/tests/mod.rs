@@ -193,7 +193,7 @@ proptest! {
             Arc::new(Table::open(id, path, disk.open_read(path).unwrap(), &context).unwrap())
         }).collect();
         for (start, end) in &ranges {
-            let cursor = LevelCursor::new(tables.clone(), bound(start), bound(end), 500).unwrap();
+            let cursor = LevelCursor::new(tables.clone(), bound(start), bound(end), 500, ReadMode::Blocking).unwrap();
             prop_assert_eq!(collect(cursor).unwrap(), in_range(&entries, start, end));
         }
     }

@@ -1,4 +1,4 @@
-//! Plain (non-atomic) commands, as `node/src/coordinator` and `node/src/replica/write_intent.rs`
+//! Plain (non-atomic) commands, as `node/server/src/coordinator` and `node/server/src/replica/write_intent.rs`
 //! run them at a strict quorum.
 
 use kvasir_core::redis::{KeyChange, PendingEntry, RedisKey, WriteTiming};

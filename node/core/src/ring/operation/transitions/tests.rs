@@ -413,7 +413,8 @@ fn feature_level_only_rises_and_only_among_the_same_members() {
     use crate::ring::FeatureLevel;
     use crate::ring::fixtures::{cluster, node};
     let at = |feature_level, parent: &Document| Document { feature_level, ..parent.child() };
-    let base = SealedDocument::new(cluster(3, 3));
+    let base =
+        SealedDocument::new(Document { feature_level: FeatureLevel::UNNAMED, ..cluster(3, 3) });
     assert!(!String::from_utf8(base.canonical()).unwrap().contains("featureLevel"));
     let raised = SealedDocument::new(at(FeatureLevel::LATEST, &base));
     assert_eq!(check_child(&base, &raised), Ok(()));
@@ -421,7 +422,7 @@ fn feature_level_only_rises_and_only_among_the_same_members() {
     let mut joined = at(FeatureLevel::LATEST, &base);
     joined.members.insert(node(9), base.members[&node(0)].clone());
     for (parent, child, code) in [
-        (&raised, at(FeatureLevel::BASE, &raised), "feature_level_changed"),
+        (&raised, at(FeatureLevel::OLDEST, &raised), "feature_level_changed"),
         (&base, joined, "feature_level_changed"),
         (&base, at(FeatureLevel(200), &base), "invalid_document"),
     ] {

@@ -73,9 +73,6 @@ fn loss_distinguishes_local_writes_quorum_writes_and_everything() {
     assert_eq!(kinds(&[1, 3, 5]), [true, false, false]);
     assert_eq!(kinds(&[0, 1, 3, 5]), [false, true, false]);
     assert_eq!(kinds(&[0, 1, 2, 3, 4, 5]), [false, false, true]);
-    let refused =
-        loss::accept(&mut document.clone(), node(1), &BTreeSet::new(), &health(&document, &[]));
-    assert!(refused.is_err(), "version 0.8 could not read the document");
 }
 
 #[test]

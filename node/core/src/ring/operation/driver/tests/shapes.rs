@@ -122,12 +122,8 @@ fn acceptors_refuse_a_resize_without_its_merges() {
 }
 
 #[test]
-fn factors_that_break_a_bucket_or_an_older_node_are_refused() {
+fn factors_that_break_a_bucket_are_refused() {
     let mut document = cluster(5, 3);
-    assert_eq!(
-        reshape(&SealedDocument::new(document.clone()), &[4]),
-        Err(OperationRefused::FeatureLevel)
-    );
     (document.defaults.r, document.defaults.w) = (Exactly(2), Exactly(2));
     let document = upgraded(document);
     assert!(matches!(reshape(&document, &[1]), Err(OperationRefused::LevelUnreachable { .. })));

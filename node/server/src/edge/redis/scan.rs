@@ -1,0 +1,245 @@
+//! Commands on all keys of a database: SCAN, KEYS, DBSIZE, INFO keyspace and FLUSHDB, built on the
+//! coordinator's listings and counts.
+//!
+//! A cursor is the leading bits of the hash at which the next page starts, so it never expires and
+//! is valid on every node.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kvasir_core::usage::UsageQuery;
+use tokio::time::Instant;
+
+use super::codec::RedisReply;
+use super::command::{integer, syntax_error};
+use super::failure::CommandFailure;
+use super::keys::type_name;
+use super::run::{RedisPort, bucket_name};
+use crate::coordinator::clear::{ClearError, PAGE_KEYS};
+use crate::coordinator::{ListPage, ListRequest, ListedKey};
+use crate::edge::admission::{BATCH_WEIGHT, SINGLE_WEIGHT};
+use crate::edge::buckets::SettingsError;
+use crate::edge::buckets::clear_step;
+use crate::glob::{Matcher, literal_prefix};
+
+/// Limits on the number and total size of the keys that KEYS returns.
+const KEYS_REPLY_MAX: usize = 100_000;
+const KEYS_REPLY_MAX_BYTES: usize = 16 << 20;
+/// Low hash bits that a cursor omits. Cursors must stay below 2^53, because JavaScript clients keep
+/// them in a float and PHP clients in a signed integer.
+const CURSOR_SHIFT: u32 = 11;
+/// Time limit for a page, so that scanning many tombstones does not make clients time out.
+const PAGE_TIME: Duration = Duration::from_millis(100);
+/// Short, because many clients send INFO when they connect.
+const INFO_TIMEOUT: Duration = Duration::from_millis(200);
+const PARTLY_FLUSHED: &str = "some keys may have been deleted; repeat the command";
+
+/// Returns the reply to a failed flush. `has_deleted` is true if an earlier step deleted keys.
+fn flush_failure(error: ClearError<SettingsError>, has_deleted: bool) -> RedisReply {
+    match error {
+        // Other keys of the same page may already be deleted.
+        ClearError::Keys(error) => {
+            CommandFailure::Request(error).after_partial_write(PARTLY_FLUSHED)
+        }
+        ClearError::Unconfirmed
+        | ClearError::PopsMayReturn
+        | ClearError::Document(SettingsError::NoMajority { may_be_chosen: true }) => {
+            RedisReply::Error(format!("UNKNOWN the database may have been flushed: {error}"))
+        }
+        ClearError::Document(error) => flush_refusal(error.into(), has_deleted),
+    }
+}
+
+fn flush_refusal(refusal: RedisReply, has_deleted: bool) -> RedisReply {
+    if has_deleted {
+        CommandFailure::Rejected(refusal).after_partial_write(PARTLY_FLUSHED)
+    } else {
+        refusal
+    }
+}
+
+impl RedisPort {
+    async fn page(
+        &self,
+        bucket: &Bytes,
+        (from_hash, cursor, prefix): (u64, Option<String>, &Bytes),
+        limit: usize,
+    ) -> Result<ListPage, RedisReply> {
+        let list = ListRequest::keys(bucket.clone(), from_hash, limit, self.deadline());
+        let (prefix, page_time) = (prefix.clone(), Some(PAGE_TIME));
+        self.list(ListRequest { prefix, cursor, page_time, ..list }).await
+    }
+
+    async fn list(&self, request: ListRequest) -> Result<ListPage, RedisReply> {
+        let _permit = self.gate.enter(SINGLE_WEIGHT)?;
+        Ok(self.coordinator.list(request).await?)
+    }
+
+    /// SCAN: returns a page of keys and the next cursor.
+    pub async fn scan(&self, database: u8, args: &[Bytes]) -> Result<RedisReply, RedisReply> {
+        let syntax = || RedisReply::Error("ERR syntax error".to_string());
+        let cursor = std::str::from_utf8(&args[1]).ok().and_then(|text| text.parse::<u64>().ok());
+        let cursor = cursor.ok_or_else(|| RedisReply::Error("ERR invalid cursor".to_string()))?;
+        let (mut pattern, mut count, mut type_filter) = (Bytes::from_static(b"*"), 10, None);
+        for option in args[2..].chunks(2) {
+            let [word, value] = option else { return Err(syntax()) };
+            match &word.to_ascii_uppercase()[..] {
+                b"MATCH" => pattern = value.clone(),
+                b"COUNT" => {
+                    count = usize::try_from(integer(value)?)
+                        .ok()
+                        .filter(|n| *n > 0)
+                        .ok_or_else(syntax)?
+                }
+                b"TYPE" => type_filter = Some(value.to_ascii_lowercase()),
+                _ => return Err(syntax()),
+            }
+        }
+        let from = cursor.checked_mul(1 << CURSOR_SHIFT);
+        let from = from.ok_or_else(|| RedisReply::Error("ERR invalid cursor".to_owned()))?;
+        let (bucket, prefix) = (self.prepare(database).await?, literal_prefix(&pattern));
+        let mut page = self.page(&bucket, (from, None, &prefix), count).await?;
+        // Extend the page until its cursor differs from the request's, or the scan would loop.
+        while page.next_hash.is_some_and(|next| next >> CURSOR_SHIFT == from >> CURSOR_SHIFT) {
+            let mut more = self.page(&bucket, (from, page.next.take(), &prefix), count).await?;
+            page.keys.append(&mut more.keys);
+            page = ListPage { keys: page.keys, ..more };
+        }
+        let matches_type = |listed: &ListedKey| {
+            let key_type = || type_name(listed.shape.kind(page.now_ms));
+            type_filter.as_ref().is_none_or(|type_filter| type_filter == key_type().as_bytes())
+        };
+        let mut matcher = Matcher::default();
+        let keys = page
+            .keys
+            .into_iter()
+            .filter(|listed| matcher.is_match(&pattern, &listed.key) && matches_type(listed));
+        let keys = keys.map(|listed| RedisReply::Bytes(listed.key)).collect();
+        matcher.finish()?;
+        let next = (page.next_hash.unwrap_or(0) >> CURSOR_SHIFT).to_string();
+        Ok(RedisReply::List(vec![RedisReply::text(next), RedisReply::List(keys)]))
+    }
+
+    async fn for_each_page(
+        &self,
+        database: u8,
+        pattern: &[u8],
+        mut on_page: impl FnMut(Vec<Bytes>) -> Result<(), RedisReply>,
+    ) -> Result<(), RedisReply> {
+        let bucket = self.prepare(database).await?;
+        let (mut from, prefix) = (0, literal_prefix(pattern));
+        loop {
+            let page = self.page(&bucket, (from, None, &prefix), PAGE_KEYS).await?;
+            on_page(page.keys.into_iter().map(|listed| listed.key).collect())?;
+            match page.next_hash {
+                Some(next) => from = next,
+                None => return Ok(()),
+            }
+        }
+    }
+
+    /// KEYS: returns all keys that match a pattern, up to a limit.
+    pub async fn keys(&self, database: u8, pattern: &Bytes) -> Result<RedisReply, RedisReply> {
+        let (mut found, mut bytes) = (Vec::new(), 0);
+        self.for_each_page(database, pattern, |keys| {
+            let mut matcher = Matcher::default();
+            for key in keys.into_iter().filter(|key| matcher.is_match(pattern, key)) {
+                bytes += key.len();
+                found.push(RedisReply::Bytes(key));
+            }
+            matcher.finish()?;
+            match found.len() > KEYS_REPLY_MAX || bytes > KEYS_REPLY_MAX_BYTES {
+                true => Err(RedisReply::Error("ERR too many keys for one reply. try: SCAN".into())),
+                false => Ok(()),
+            }
+        })
+        .await?;
+        Ok(RedisReply::List(found))
+    }
+
+    /// DBSIZE. Uses the nodes' counters for a large database. A small one is listed instead, which
+    /// is exact even while replicas differ.
+    pub async fn size(&self, database: u8) -> Result<RedisReply, RedisReply> {
+        let bucket = self.prepare(database).await?;
+        let counts = {
+            let _permit = self.gate.enter(SINGLE_WEIGHT)?;
+            self.coordinator
+                .usage(
+                    UsageQuery::Buckets(vec![bucket_name(database)]),
+                    Instant::now() + self.timeout / 4,
+                )
+                .await?
+        };
+        if let Some(usage) = counts
+            .buckets
+            .values()
+            .find(|usage| counts.complete && !usage.is_quick_to_list(PAGE_KEYS))
+        {
+            return Ok(RedisReply::Number(usage.keys as i64));
+        }
+        let (mut count, mut from) = (0, Some(0));
+        while let Some(hash) = from {
+            let permit = self.sparse_list_lock.try_lock().ok().filter(|_| hash == 0);
+            let list = ListRequest::keys(bucket.clone(), hash, PAGE_KEYS, self.deadline());
+            let page = self.list(ListRequest { is_sparse: permit.is_some(), ..list }).await?;
+            (count, from) = (count + page.keys.len() as i64, page.next_hash);
+        }
+        Ok(RedisReply::Number(count))
+    }
+
+    /// Returns the keyspace section of INFO, or `None` if too few owners have counted some keys.
+    /// A client that has named the section waits as long as for DBSIZE.
+    pub async fn keyspace(&self, databases: Vec<u8>, is_named: bool) -> Option<String> {
+        if databases.is_empty() {
+            return Some(String::new());
+        }
+        let _permit = self.gate.enter(SINGLE_WEIGHT).ok()?;
+        let selection = UsageQuery::Buckets(databases.iter().copied().map(bucket_name).collect());
+        let timeout = if is_named { self.timeout / 4 } else { INFO_TIMEOUT };
+        let counts = self.coordinator.usage(selection, Instant::now() + timeout).await;
+        let counts = counts.ok().filter(|counts| counts.complete)?;
+        let line = |database| {
+            let usage =
+                counts.buckets.get(&bucket_name(database)).filter(|usage| usage.keys > 0)?;
+            Some(format!(
+                "db{database}:keys={},expires={},avg_ttl=0\r\n",
+                usage.keys, usage.expiring
+            ))
+        };
+        Some(databases.into_iter().filter_map(line).collect())
+    }
+
+    /// FLUSHDB and FLUSHALL. Concurrent writes may survive.
+    pub async fn flush(
+        &self,
+        databases: &[u8],
+        options: &[Bytes],
+        arrived: Instant,
+    ) -> Result<RedisReply, RedisReply> {
+        self.check_timely(arrived)?;
+        match options {
+            [] => {}
+            [mode] if mode.eq_ignore_ascii_case(b"sync") || mode.eq_ignore_ascii_case(b"async") => {
+            }
+            _ => return syntax_error(),
+        }
+        let (node, mut has_deleted) = ((&*self.coordinator, &*self.buckets), false);
+        for &database in databases {
+            self.prepare(database).await.map_err(|refusal| flush_refusal(refusal, has_deleted))?;
+            let mut from = None;
+            loop {
+                let permit = self.gate.enter(BATCH_WEIGHT);
+                let _permit =
+                    permit.map_err(|rejected| flush_refusal(rejected.into(), has_deleted))?;
+                let limits = (self.timeout, || self.check_timely(arrived));
+                let step = clear_step(node, &bucket_name(database), from, limits).await;
+                from = step.map_err(|error| flush_failure(error, has_deleted))?.next;
+                has_deleted = true;
+                if from.is_none() {
+                    break;
+                }
+            }
+        }
+        Ok(RedisReply::OK)
+    }
+}

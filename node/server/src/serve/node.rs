@@ -1,0 +1,596 @@
+//! Assembles one node on a [`World`]. Production and simulation both call [`open`] for the volume,
+//! [`control`] for the control thread's state, and [`Worker::bind`] for each worker.
+
+use std::cell::{Cell, RefCell};
+use std::path::Path;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::Duration;
+
+use kvasir_core::gossip::{Addresses, Gossip, GossipConfig, Labels, LocalNode};
+use kvasir_core::hinted_handoff::{ByteCap, ByteRateLimiter};
+use kvasir_core::id::NodeId;
+use kvasir_core::ring::{FeatureLevel, Handovers, LevelSupport};
+use kvasir_core::version::DotAllocator;
+use kvasir_storage::meta::TEMPORARY_SUFFIX;
+use kvasir_storage::{Disk, NoObserver, OpenError, Store};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use tokio::sync::{Mutex, watch};
+use tokio::time::Instant;
+
+use super::upgrade::SkippedUpgrade;
+use super::{access_file, background, memory, packing};
+use crate::background::{AntiEntropyState, streaming};
+use crate::backpressure::Pressure;
+use crate::cluster::ControlInbox;
+use crate::cluster::discovery::Discovery;
+use crate::cluster::stale_data::{StaleData, StaleMarker};
+use crate::cluster::tenures::Tenures;
+use crate::cluster::{Control, ControlHandle, IdentityError, generations, identity, time};
+use crate::config::{AccessConfig, Config, ConfigError, OpenPorts};
+use crate::coordinator;
+use crate::diagnosis::hot_keys::KeySampler;
+use crate::diagnosis::slow_log::SlowLog;
+use crate::edge::accept::ListenerAdapter;
+use crate::edge::access::Access;
+use crate::edge::access::failures::Port as ClientPort;
+use crate::edge::admin::node::{inspect, report, top};
+use crate::edge::bounds::{self, TooFewFiles};
+use crate::edge::drain::Drain;
+use crate::edge::http::api::Api;
+use crate::edge::http::gateway::{self, Gateway};
+use crate::edge::http::server::Server;
+use crate::edge::http::stats::HttpStats;
+use crate::edge::redis::stats::RedisStats;
+use crate::edge::redis::{
+    self, batching::CommandBatcher, info::ServerInfo, lua::LuaEngine, run::RedisPort,
+};
+use crate::edge::settings::ClusterBuckets;
+use crate::edge::stats::RequestStats;
+use crate::migrate;
+use crate::peer::{Hello, LocalHello, PeerListener, Peers};
+use crate::peer_service::{Inspector, PeerService};
+use crate::planted::{Bug, is_planted};
+use crate::pubsub::{Broker, Hub};
+use crate::replica::{
+    Acceptor, ClusterView, HintStore, MerkleIndex, MoveTracker, Observers, ReclaimOwner, Replica,
+    SharedView, UsageTracker, Watches, acceptor,
+};
+use crate::shared::NodeContext;
+use crate::small_files::SmallFiles;
+use crate::tls::{self, TlsError};
+use crate::world::World;
+
+/// State that only the control thread needs.
+pub struct ControlParts {
+    acceptor: kvasir_core::consensus::Acceptor,
+    files: SmallFiles,
+    inbox: ControlInbox,
+    nonce: u64,
+    finding: Option<StaleMarker>,
+    tenures: Tenures,
+    handovers: Handovers,
+}
+
+/// The reason a node did not start. The volume is unchanged, except for a higher boot number.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    #[error("{0}")]
+    Store(#[from] OpenError),
+    #[error("{0}")]
+    Identity(#[from] IdentityError),
+    #[error(
+        "cannot create {path}: {error}. try: --set node.data_dir=DIR, with a directory that this \
+         user can write to"
+    )]
+    Directory { path: String, error: std::io::Error },
+    /// The data directory contains a file that this node did not write and would overwrite.
+    #[error(
+        "{0} was not written by this node, which needs that path. try: an empty directory as \
+         node.data_dir"
+    )]
+    ForeignFile(String),
+    #[error("{0}")]
+    Tls(#[from] TlsError),
+    #[error("{0}")]
+    OpenPorts(#[from] OpenPorts),
+    #[error(
+        "cannot listen on {address}: {error}. try: another port, or stop the process that uses it"
+    )]
+    Listen { address: String, error: std::io::Error },
+    #[error("{0}")]
+    Upgrade(#[from] SkippedUpgrade),
+    #[error("--single-node: {0}")]
+    SingleNode(String),
+    #[error("gossip: {0}")]
+    Gossip(String),
+    #[error("admin.token_file {path}: {reason}")]
+    Token { path: String, reason: String },
+    #[error("access.file {0}")]
+    Access(#[from] ConfigError),
+    #[error("{0}")]
+    Descriptors(#[from] TooFewFiles),
+    #[error("cannot get random bytes: {0}")]
+    Randomness(String),
+    #[error("cannot install signal handlers: {0}")]
+    Signals(String),
+    #[error("cannot start a thread: {0}")]
+    Thread(String),
+}
+
+/// Opens the volume, blocking on the disk.
+pub fn open(
+    config: Arc<Config>,
+    world: &World,
+    drain: watch::Receiver<bool>,
+) -> Result<(Arc<NodeContext>, ControlParts), StartError> {
+    let (dir, access) = (&config.node.data_dir, access(&config.access)?);
+    let files = data_directory(dir, world)?;
+    identity::detect_lost_store(&files, &*world.disk, &dir.join("store"))?;
+    migrate::shut_out_older_versions(&*world.disk, &dir.join(identity::FILE), &dir.join("store"))?;
+    let secret = identity::cluster_secret(&files)?;
+    let (repair, datacenter) = (&config.repair, &config.node.datacenter);
+    let merkle = Arc::new(MerkleIndex::new(repair.enabled, repair.tree_bits, secret));
+    let (usage, watches) = (Arc::new(UsageTracker::default()), Arc::new(Watches::default()));
+    let observers = Arc::new(Observers(merkle.clone(), usage.clone(), watches.clone()));
+    let options = config.storage.options(dir.join("store"));
+    // The store locks the directory, so no other process uses it from here on.
+    let store = Store::open(options, world.disk.clone(), world.maintenance.clone(), observers)?;
+    let hint_store = open_hint_store(&config, world)?;
+    let mut rng = SmallRng::seed_from_u64(world.seed);
+    let (identity, acceptor) = identity::establish(&files, &mut rng)?;
+    let (finding, generation) = (identity::load_stale_marker(&files)?, generations::load(&files)?);
+    let (tenures, handovers) = (identity::load_tenures(&files)?, identity::load_handovers(&files)?);
+    let (dots, nonce) = (dot_allocator(rng.next_u64(), identity.node), rng.next_u64());
+    let (control, inbox) = ControlHandle::new();
+    let repairs = Arc::new(AntiEntropyState::new(repair.interval.as_millis(), merkle.clone()));
+    let replica = Replica::new((store, merkle), dots, world.clock.clone()).with_usage(usage);
+    let replica = Arc::new(configure_replica(replica, &config));
+    replica.generation().restore(generation);
+    replica.clock().raise_fences(time::load_fences(&files)?);
+    let fallbacks = ByteCap { max_bytes: config.handoff.standins_max_bytes.0 };
+    let hints = ByteCap { max_bytes: config.handoff.hints_max_bytes.0 };
+    let requests = Arc::new(RequestStats::new(SlowLog::new(config.slow_log.clone())));
+    let redis_stats = Arc::new(RedisStats::new(requests.clone()));
+    let hub = Hub::new(identity.boot, nonce, bounds::pubsub(&config), redis_stats.pubsub.clone());
+    let shared = NodeContext {
+        watches,
+        pubsub: Arc::new(hub),
+        coordination: Arc::default(),
+        serial: open_serial_state(&config, &replica, &files, nonce)?,
+        identity,
+        me: LocalHello::new(Hello::blank(identity.node, nonce, identity.boot)),
+        hint_store: Arc::new(HintStore::new(hint_store, replica.clone(), fallbacks, hints)),
+        pace: Arc::new(std::sync::Mutex::new(ByteRateLimiter::new(config.handoff.rate.0))),
+        reclaim_owner: Arc::new(ReclaimOwner::new(replica.clone(), identity.boot)),
+        reclaim: Arc::default(),
+        background_started: AtomicBool::new(false),
+        repairs,
+        peer_requests_served: Arc::default(),
+        moves: move_tracker(&config, &files),
+        replica,
+        views: Arc::new(SharedView::new(ClusterView::blank(identity.node, datacenter))),
+        control,
+        http_stats: Arc::new(HttpStats::new(requests)),
+        redis_stats,
+        history: Default::default(),
+        hot_keys: Arc::default(),
+        gateway: Gateway::default(),
+        peer_stats: Arc::default(),
+        pressure: Arc::default(),
+        drain,
+        leaving: AtomicBool::new(false),
+        failures: AtomicU64::new(load_failure_count(&files)),
+        access,
+        tls: world.tls.clone(),
+        config,
+    };
+    tracing::info!(node = %identity.node, boot = identity.boot, "the volume is open");
+    let parts = ControlParts { acceptor, files, inbox, nonce, finding, tenures, handovers };
+    Ok((Arc::new(shared), parts))
+}
+
+fn configure_replica(replica: Replica, config: &Config) -> Replica {
+    let redis = &config.redis;
+    replica
+        .with_collections(redis.large_collection_bytes.bytes(), redis.collection_cache_bytes())
+        .with_expired_retention(config.reclaim.min_age.as_millis())
+        .with_reserve(config.storage.reserve.0)
+}
+
+fn open_hint_store(config: &Config, world: &World) -> Result<Arc<Store>, StartError> {
+    let options = config.handoff.options(config.node.data_dir.join("standins"), &config.storage);
+    Ok(Store::open(options, world.disk.clone(), world.maintenance.clone(), Arc::new(NoObserver))?)
+}
+
+fn dot_allocator(tag: u64, node: NodeId) -> Arc<DotAllocator> {
+    let fixed_tag = || node.as_bytes().first_chunk().copied().map_or(0, u64::from_be_bytes);
+    Arc::new(DotAllocator::new(if is_planted(Bug::SameTag) { fixed_tag() } else { tag }))
+}
+
+fn open_serial_state(
+    config: &Config,
+    replica: &Arc<Replica>,
+    files: &SmallFiles,
+    random: u64,
+) -> Result<Arc<coordinator::SerialState>, StartError> {
+    let acceptor = Acceptor::open(replica.clone(), files.clone())?;
+    Ok(Arc::new(coordinator::SerialState::new(acceptor, random, config.reclaim.min_age.0)))
+}
+
+fn data_directory(dir: &Path, world: &World) -> Result<SmallFiles, StartError> {
+    // Sync the parent too, because a crash that loses the directory would lose the node's identity.
+    let parent = dir.parent().unwrap_or(Path::new(""));
+    let created = world.disk.create_dir(dir).and_then(|()| world.disk.sync_dir(parent));
+    created.map_err(|error| StartError::Directory { path: dir.display().to_string(), error })?;
+    let files = SmallFiles::new(world.disk.clone(), world.maintenance.clone(), dir);
+    refuse_foreign_files(&files, &*world.disk, dir)?;
+    Ok(files)
+}
+
+/// Refuses a first start in a directory where the node would overwrite an unrelated file.
+fn refuse_foreign_files(files: &SmallFiles, disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
+    let names = |dir: &Path| disk.list(dir).unwrap_or_default();
+    // A node creates its store before the files below, so this is not a first start if the store or
+    // the member file exists.
+    if names(&dir.join("store")).iter().any(|name| name == "LOCK")
+        || files.load(identity::FILE).is_ok_and(|member| member.is_some())
+    {
+        return Ok(());
+    }
+    let is_needed = |name: &str| {
+        [FAILURES_FILE, streaming::FILE, acceptor::FILE].contains(&name)
+            || identity::FILES.contains(&name)
+    };
+    match names(dir).iter().find(|name| is_needed(name.trim_end_matches(TEMPORARY_SUFFIX))) {
+        Some(name) => Err(StartError::ForeignFile(dir.join(name).display().to_string())),
+        None => Ok(()),
+    }
+}
+
+fn access(config: &AccessConfig) -> Result<Access, StartError> {
+    let rules = config.file.as_deref().map(access_file::load_rules).transpose()?;
+    Ok(Access::new(config.trust_loopback, rules, config.allow_plain))
+}
+
+/// Counts disk failures. It is on disk because a failure stops the node before a metrics scrape.
+const FAILURES_FILE: &str = "failures";
+/// Timeout for writing that count to the failed disk.
+const FAILURE_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
+
+fn load_failure_count(files: &SmallFiles) -> u64 {
+    // An unreadable count must not prevent startup.
+    let stored = files.load(FAILURES_FILE).ok().flatten();
+    stored.and_then(|bytes| Some(u64::from_be_bytes(bytes.try_into().ok()?))).unwrap_or(0)
+}
+
+/// Restores the previous boot's transfer cursors. If they are unreadable, transfers start over.
+fn move_tracker(config: &Config, files: &SmallFiles) -> Arc<MoveTracker> {
+    let cursors = files.load(streaming::FILE).ok().flatten();
+    Arc::new(MoveTracker::new(config.moves.rate.0, cursors.as_deref()))
+}
+
+/// Builds the control thread's state, on that thread. Fails on inconsistent gossip settings.
+pub fn control(
+    shared: &Arc<NodeContext>,
+    world: &World,
+    parts: ControlParts,
+) -> Result<(Rc<Control>, ControlInbox), StartError> {
+    let config = &shared.config;
+    let mark = parts.acceptor.state().mark;
+    let me = LocalNode {
+        id: shared.identity.node,
+        boot: shared.identity.boot,
+        nonce: parts.nonce,
+        mark,
+        cluster: kvasir_core::id::ClusterId::nil(),
+        addresses: addresses(config),
+        labels: labels(config),
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        document: None,
+        generation: shared.replica.generation().current(),
+    };
+    let settings: GossipConfig = config.gossip.settings();
+    let gossip = Gossip::new(me, config.node.seeds.clone(), settings)
+        .map_err(|e| StartError::Gossip(e.to_string()))?;
+    let control = Control {
+        identity: shared.identity,
+        datacenter: config.node.datacenter.clone(),
+        gossip: RefCell::new(gossip),
+        acceptor: Mutex::new(parts.acceptor),
+        files: parts.files,
+        peers: Rc::new(peers(shared, world)),
+        me: shared.me.clone(),
+        views: shared.views.clone(),
+        replica: shared.replica.clone(),
+        hint_store: shared.hint_store.clone(),
+        tenures: RefCell::new(parts.tenures),
+        handovers: RefCell::new(parts.handovers),
+        moving: shared.moves.clone(),
+        formed: RefCell::new(None),
+        net: world.net.clone(),
+        configured_seeds: config.node.seeds.clone(),
+        seeds: RefCell::new(config.node.seeds.clone()),
+        not_serving: RefCell::new(None),
+        starting: Cell::new(true),
+        confirmed: Cell::new(false),
+        discovery: Discovery::default(),
+        isolation: Default::default(),
+        timekeeping: Default::default(),
+        stale_data: StaleData::new(parts.finding),
+        closed: RefCell::default(),
+        auto_rebuild: config.repair.rebuild,
+        document_applied: tokio::sync::Notify::new(),
+        generation_interval: config.reclaim.generation.0,
+        generation_blockers: RefCell::default(),
+        disk_free: Cell::new(None),
+        boot_raised: Cell::new(false),
+        failed: RefCell::new(None),
+        pulling: Cell::new(false),
+        fetching: RefCell::default(),
+        skipped_document: Cell::new(None),
+        awaits_era: Cell::new(false),
+        level_support: LevelSupport {
+            supported: FeatureLevel::LATEST,
+            held: config
+                .node
+                .feature_level_max
+                .map(|level| FeatureLevel(level).max(FeatureLevel::OLDEST)),
+        },
+        member_levels: RefCell::default(),
+        rng: RefCell::new(SmallRng::seed_from_u64(world.seed ^ 0xc0)),
+        started: Instant::now(),
+    };
+    Ok((Rc::new(control), parts.inbox))
+}
+
+/// Interval between the stores' clock ticks and health checks.
+const TICK: Duration = Duration::from_millis(100);
+/// Ticks between checks for corrupt SSTables and expired large records.
+const CHECK_TICKS: u64 = 10;
+
+/// Ticks the stores and checks their health. Returns after a disk failure that must stop the node.
+pub async fn maintain_stores(shared: &NodeContext, control: &Control) {
+    let mut tick = tokio::time::interval(TICK);
+    let mut reported = None;
+    for number in 0_u64.. {
+        tick.tick().await;
+        let store = shared.replica.store();
+        store.tick(control.now_ms());
+        shared.hint_store.store().tick(control.now_ms());
+        if number % CHECK_TICKS == 0 {
+            report::log_damage(shared, &mut reported);
+            top::prune_largest(shared);
+        }
+        let failed = shared.disk_failed().or_else(|| control.failed.borrow().clone());
+        if let Some(reason) = failed {
+            tracing::error!(reason, "the disk failed; stopping the node");
+            let count = shared.failures.fetch_add(1, Ordering::Relaxed) + 1;
+            let stored = control.files.replace(FAILURES_FILE, count.to_be_bytes().to_vec());
+            // Best effort: if the disk rejects this write too, the next start will fail visibly.
+            let _ = tokio::time::timeout(FAILURE_WRITE_TIMEOUT, stored).await;
+            return;
+        }
+    }
+}
+
+fn peers(shared: &NodeContext, world: &World) -> Peers {
+    let (net, me, limits) = (world.net.clone(), shared.me.clone(), bounds::pool(&shared.config));
+    Peers::new(net, me, limits, shared.peer_stats.clone(), world.seed ^ 0x9ee5)
+}
+
+/// Returns this node's listen addresses, with the advertised host substituted if one is set.
+pub fn addresses(config: &Config) -> Addresses {
+    let advertised = |listen: &str| match &config.node.advertise {
+        Some(host) => {
+            let port = listen.rsplit(':').next().unwrap_or(listen);
+            format!("{host}:{port}")
+        }
+        None => listen.to_string(),
+    };
+    Addresses {
+        http: advertised(&config.http.listen),
+        peer: advertised(&config.peer.listen),
+        admin: advertised(&config.admin.listen),
+    }
+}
+
+pub fn labels(config: &Config) -> Labels {
+    Labels {
+        machine: config.node.machine.clone(),
+        rack: config.node.rack.clone(),
+        zone: config.node.zone.clone(),
+        datacenter: config.node.datacenter.clone(),
+        weight: config.node.weight,
+    }
+}
+
+/// One worker thread, with its own client and peer listeners, connections and coordinator.
+pub struct Worker {
+    http: Box<dyn crate::world::Listener>,
+    redis: Option<Box<dyn crate::world::Listener>>,
+    peer: Box<dyn crate::world::Listener>,
+    migration: packing::Migrations,
+    shared: Arc<NodeContext>,
+    world: World,
+}
+
+impl Worker {
+    /// Opens the ports, which all workers of a process share.
+    pub fn bind(shared: &Arc<NodeContext>, world: World) -> Result<Self, StartError> {
+        let listen = |address: &str, port| {
+            world
+                .net
+                .listen(address, port)
+                .map_err(|error| StartError::Listen { address: address.to_string(), error })
+        };
+        let http = listen(&shared.config.http.listen, tls::Port::Http)?;
+        let peer = listen(&shared.config.peer.listen, tls::Port::Peers)?;
+        let redis = shared.config.redis.listen.as_deref();
+        let redis = redis.map(|address| listen(address, tls::Port::Redis)).transpose()?;
+        Ok(Self { http, redis, peer, migration: Default::default(), shared: shared.clone(), world })
+    }
+
+    /// Enables connection migration between workers. The worker must then have its own thread.
+    pub(super) fn with_migration(self, migration: packing::Migrations) -> Self {
+        Self { migration, ..self }
+    }
+
+    /// Serves until the node drains, then finishes what is in flight. Must run inside a `LocalSet`.
+    pub async fn run(self) {
+        let Self { http, redis, peer, migration, shared, world } = self;
+        let (clock, value_max) = (world.clock.clone(), shared.config.redis_value_max_bytes());
+        let lua = LuaEngine::new(value_max.bytes(), shared.redis_stats.clone());
+        let lua = Rc::new(lua.with_cpu_clock(move || clock.thread_cpu_time()));
+        let (config, stats) = (shared.config.clone(), shared.peer_stats.clone());
+        let late_max = config.workers.late_max.0;
+        let pressure = Pressure::new(bounds::quotas(&config), late_max, shared.pressure.clone());
+        let coordinator = Rc::new(new_coordinator(&shared, &world, lua.clone(), &pressure));
+        let handler = Rc::new(peer_service(&shared, &coordinator));
+        let broker = background::broker(&shared, &coordinator);
+        let mut tasks = background::start(&shared, &world, &coordinator);
+        let suspensions = pressure.suspensions.clone();
+        tasks.push(tokio::task::spawn_local(async move { suspensions.run().await }));
+        let (net, me, limits) = (world.net.clone(), shared.me.clone(), bounds::listener(&config));
+        let listener = PeerListener::new(net, me, handler, limits, stats, pressure.clone());
+        let accepting = listener.clone();
+        let peers_task = tokio::task::spawn_local(async move { accepting.run(peer).await });
+        let settings = Rc::new(ClusterBuckets {
+            views: shared.views.clone(),
+            control: shared.control.clone(),
+            coordinator: coordinator.clone(),
+        });
+        let (limits, stats) = (bounds::http(&config), shared.http_stats.clone());
+        let replica = shared.replica.clone();
+        let wall_ms = Rc::new(move || replica.clock().settled_ms());
+        let grace = shared.config.node.grace.0;
+        let access = shared.access.for_listener(ClientPort::Http, &http.address());
+        let (worker, load) = (coordinator.clone(), pressure.clone());
+        let api = Rc::new(Api::new(worker, settings, access, limits.clone(), stats.clone(), load));
+        let gateway_task =
+            shared.gateway.take_inbox().map(|jobs| gateway::serve(jobs, api.clone()));
+        tasks.extend(gateway_task.map(tokio::task::spawn_local));
+        let drain = Drain::spawn(shared.drain.clone(), shared.views.clone());
+        let report_load = migration.load_reporter();
+        let redis = redis.map(|listener| {
+            let access = shared.access.for_listener(ClientPort::Redis, &listener.address());
+            let port =
+                redis_port(&shared, (&api, lua, broker.clone()), access, &listener.address());
+            broker.begin();
+            let server = redis::server::Server::new(port, bounds::redis(&config));
+            let listener = ListenerAdapter(listener);
+            tokio::task::spawn_local(server.run(listener, migration.redis, drain.clone(), grace))
+        });
+
+        let lag_sampler = tokio::task::spawn_local(async move { pressure.run(report_load).await });
+        let server = Rc::new(Server::new(api, limits, stats, wall_ms));
+        // Spawn the server so that it is polled only when a client connects. Awaited inline, it
+        // would be polled whenever any task of the worker has work.
+        let serving =
+            server.run_with_migration(ListenerAdapter(http), migration.http, drain, grace);
+        let serving = tokio::task::spawn_local(serving);
+        if let Err(ended) = serving.await
+            && let Ok(panic) = ended.try_into_panic()
+        {
+            std::panic::resume_unwind(panic);
+        }
+        if let Some(serving) = redis {
+            // The Redis server stops within its own grace period, which began at the same moment.
+            let _ = serving.await;
+            broker.finish().await;
+        }
+        let deadline = Instant::now() + grace;
+        coordinator.finish_pops(deadline).await;
+        listener.drain(deadline).await;
+        peers_task.abort();
+        lag_sampler.abort();
+        tasks.iter().for_each(tokio::task::JoinHandle::abort);
+    }
+}
+
+fn peer_service(shared: &Arc<NodeContext>, coordinator: &Rc<coordinator::Worker>) -> PeerService {
+    PeerService {
+        worker: coordinator.clone(),
+        control: shared.control.clone(),
+        reclaim_owner: shared.reclaim_owner.clone(),
+        pubsub: shared.pubsub.clone(),
+        moving: shared.moves.clone(),
+        http: shared.http_stats.clone(),
+        rate_limiter: shared.pace.clone(),
+        started: Instant::now(),
+        served: shared.peer_requests_served.clone(),
+        inspector: inspector(shared.clone(), coordinator.peers.clone()),
+    }
+}
+
+fn inspector(shared: Arc<NodeContext>, peers: Rc<Peers>) -> Inspector {
+    Box::new(move |inspection| {
+        let (shared, peers) = (shared.clone(), peers.clone());
+        Box::pin(async move { inspect::serve(&shared, &peers, inspection).await })
+    })
+}
+
+/// Builds a worker's Redis port. It shares the HTTP API's coordinator, settings and memory budget.
+fn redis_port(
+    shared: &NodeContext,
+    (api, lua, pubsub): (&Api, Rc<LuaEngine>, Broker),
+    access: Access,
+    address: &str,
+) -> RedisPort {
+    let http = &shared.config.http;
+    let (coordinator, buckets, gate, budget) = api.shared_parts();
+    let replica = shared.replica.clone();
+    RedisPort {
+        pubsub,
+        batcher: CommandBatcher::new(coordinator.clone(), gate.clone(), shared.redis_stats.clone()),
+        coordinator,
+        gate,
+        access,
+        buckets,
+        created_databases: Cell::new(0),
+        lua,
+        scripts: shared.serial.scripts.clone(),
+        create_lock: Mutex::default(),
+        sparse_list_lock: Mutex::default(),
+        timeout: http.timeout.0,
+        value_max_bytes: shared.config.redis_value_max_bytes().bytes(),
+        budget,
+        now_us: Rc::new(move || replica.key_now_us()),
+        stats: shared.redis_stats.clone(),
+        server_info: ServerInfo::new(shared.identity.node, address, memory::resident),
+    }
+}
+
+fn new_coordinator(
+    shared: &Arc<NodeContext>,
+    world: &World,
+    interpreter: Rc<LuaEngine>,
+    pressure: &Pressure,
+) -> coordinator::Worker {
+    coordinator::Worker::from(coordinator::WorkerState {
+        replica: shared.replica.clone(),
+        hint_store: shared.hint_store.clone(),
+        views: shared.views.clone(),
+        peers: Rc::new(peers(shared, world)),
+        metrics: shared.coordination.clone(),
+        latencies: Rc::new(coordinator::Latencies::new(shared.serial.silent_peers.clone())),
+        batcher: Rc::default(),
+        placements: Rc::default(),
+        shared_reads: Rc::default(),
+        large_keys: Rc::default(),
+        sampler: Rc::new(KeySampler::new(shared.hot_keys.clone(), world.seed)),
+        serial: shared.serial.clone(),
+        watches: shared.watches.clone(),
+        interpreter,
+        suspensions: pressure.suspensions.clone(),
+        peer_clocks: Rc::default(),
+        value_max_bytes: shared.config.redis_value_max_bytes().bytes(),
+        collection_max_bytes: shared.config.redis.collection_max_bytes.bytes(),
+        fetch_document: {
+            let control = shared.control.clone();
+            Rc::new(move |peer, epoch| control.pull(peer, epoch))
+        },
+    })
+}
