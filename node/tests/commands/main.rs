@@ -14,6 +14,7 @@ mod readme;
 mod recovery;
 mod reference;
 mod setup;
+mod stored;
 
 use ports::free_base;
 

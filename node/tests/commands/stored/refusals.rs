@@ -1,0 +1,64 @@
+//! A node on a volume of 0.8 names the step of the upgrade that was skipped.
+
+use std::io::{Read, Write};
+use std::net::TcpListener;
+use std::process::Command;
+
+use kvasir::peer::CloseReason;
+use kvasir::peer::frame::Class;
+use kvasir_storage::{OpenError, RealDisk, meta};
+
+use super::nodes::{Nodes, Port, eventually};
+use super::{archive, assert_level, unpack};
+use crate::readme::stdout_of;
+
+/// Asserts that node 0 exits with a message, and leaves every file as it was recorded.
+fn assert_refused(nodes: &Nodes, settings: &[&str], cause: &str) {
+    let output = nodes.serve(0, settings).output().unwrap();
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(2), "{said}");
+    assert!(said.contains(cause) && said.contains("run 0.9 on every node"), "{said}");
+    let recorded = unpack(&archive("483c531"));
+    stdout_of(
+        &Command::new("diff").arg("-r").args([nodes.folder(), recorded.folder()]).output().unwrap(),
+    );
+}
+
+#[test]
+fn hold_at_level_8_is_refused_and_changes_nothing() {
+    let nodes = unpack(&archive("483c531"));
+    assert_refused(&nodes, &["node.feature_level_max=8"], "held at feature level 8");
+}
+
+#[test]
+fn start_beside_a_seed_of_0_8_is_refused_and_changes_nothing() {
+    let nodes = unpack(&archive("483c531"));
+    let address = nodes.address(2, Port::Peer);
+    let seed = TcpListener::bind(&address).unwrap();
+    std::thread::spawn(move || {
+        // This is how 0.8 answers the hello of a later version.
+        let (mut stream, _) = seed.accept().unwrap();
+        assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
+        stream.write_all(&CloseReason::Protocol { min: 2, max: 2 }.frame(Class::Control)).unwrap();
+    });
+    assert_refused(&nodes, &[], &format!("its seed {address} runs a version before 0.9"));
+}
+
+#[test]
+fn minority_at_level_8_serves_nothing_until_a_majority_has_raised_it() {
+    let mut nodes = unpack(&archive("483c531"));
+    nodes.start(0, &[]);
+    eventually(|| match nodes.http(0, Port::Http, "PUT /v1/kv/carts/early?w=one v")? {
+        (503, _, body) if body.contains("start a majority on this one") => Ok(()),
+        (503, _, body) => Err(body),
+        other => panic!("{other:?}"),
+    });
+    // This is how 0.8 opens its volume.
+    let member = meta::load_versioned(&RealDisk, &nodes.folder().join("node-0/member"), 1);
+    assert!(matches!(member, Err(OpenError::NewerVersion { found: 9, .. })), "{member:?}");
+
+    (1..3).for_each(|node| nodes.start(node, &[]));
+    nodes.wait_for(3);
+    assert_level(&nodes, 9);
+    assert_eq!(nodes.send(0, "GET /v1/kv/carts/plain3"), "200 text/plain milk");
+}
