@@ -35,7 +35,6 @@ step() {
 # for its own.
 REPORTS=target/nextest/default
 reports=0
-rm -f "$REPORTS"/*.xml
 
 # Lines of `seconds program test`.
 test_times() {
@@ -92,6 +91,24 @@ group_names() {
 group_checks() {
   group_names | grep -xF -- "$1" >/dev/null || { echo "'$1' is not a group. try: $(group_names | xargs)" >&2; return 2; }
   sed -n "s/^group $1: //p" tests/groups
+}
+
+# choose_groups SEED [FIRST]: reads changed paths, and prints two groups. The first covers the most of them, unless it is
+# given. The seed picks the second among the others that cover any, or else among all others.
+choose_groups() {
+  local changed name count first=${2:-} most=0 covering=() others=()
+  [ -z "$first" ] || group_checks "$first" >/dev/null || return
+  changed=$(cat)
+  for name in $(group_names); do
+    count=$(grep -cE "^($(sed -n "s/^paths of $name: //p" tests/groups | sed 's/, /|/g'))" <<<"$changed" || true)
+    [ "$count" -eq 0 ] || covering+=("$name")
+    [ -n "${2:-}" ] || [ "$count" -le "$most" ] || first=$name most=$count
+  done
+  read -ra others <<<"$(group_names | xargs)"
+  first=${first:-${others[$1 % ${#others[@]}]}}
+  read -ra others <<<"$(printf '%s\n' ${covering[@]+"${covering[@]}"} | grep -vxF "$first" | xargs)"
+  [ ${#others[@]} -gt 0 ] || read -ra others <<<"$(group_names | grep -vxF "$first" | xargs)"
+  echo "$first ${others[$1 / 16 % ${#others[@]}]}"
 }
 
 # run_checks 'A, B': runs each in a process of its own, also after one has failed.

@@ -1,7 +1,10 @@
 //! Every check runs regularly: it is in the fixed part of `.ci/run` or in a group of
 //! `tests/groups`, unless that file declares it open-ended.
 
-use crate::{assert_no_violations, repo_root, sources};
+use std::collections::BTreeSet;
+use std::process::Command;
+
+use crate::{assert_no_violations, repo_root, sources, tracked_files};
 
 /// Commands of `tests/run` that only run other commands.
 const AGGREGATES: [&str; 4] = ["full", "all", "group", "--help"];
@@ -53,6 +56,41 @@ fn every_check_is_in_a_group_or_open_ended() {
     assert_eq!(violations(&renamed, &ci, &groups), ["new is in no group", "fuzz is not a check"]);
     let one_half = groups.replacen("kube --changes", "kube racks", 1);
     assert_eq!(violations(&run, &ci, &one_half), ["kube is in no group"]);
+}
+
+#[test]
+fn every_group_covers_paths_that_exist() {
+    let (groups, files) = (read("tests/groups"), tracked_files());
+    let names = groups.lines().filter_map(|line| line.strip_prefix("group ")?.split(':').next());
+    for name in names {
+        let paths = listed(&groups, &format!("paths of {name}:"));
+        assert!(!paths.is_empty(), "the group {name} covers no path");
+        for path in paths {
+            assert!(files.iter().any(|file| file.starts_with(path)), "{name}: there is no {path}");
+        }
+    }
+}
+
+#[test]
+fn changed_paths_choose_the_groups_and_rotation_fills_in() {
+    let chosen = |changed: &str, first: &str| {
+        let script = r#"set -euo pipefail; . tests/steps.sh
+            for seed in $(seq 0 17 170); do printf '%s\n' $1 | choose_groups $seed "$2"; done"#;
+        let mut bash = Command::new("bash");
+        let output =
+            bash.args(["-c", script, "-", changed, first]).current_dir(repo_root()).output();
+        let output = String::from_utf8(output.expect("bash runs").stdout).expect("text");
+        BTreeSet::from_iter(output.lines().map(str::to_owned))
+    };
+    let changed = "node/console/a.js node/console/b.js Cargo.lock";
+    assert_eq!(Vec::from_iter(chosen(changed, "")), ["clients builds"]);
+    assert_eq!(Vec::from_iter(chosen(changed, "jobs")), ["jobs builds", "jobs clients"]);
+    assert!(chosen(changed, "unknown").is_empty());
+    let rotated = chosen("LICENSE", "");
+    assert!(
+        BTreeSet::from_iter(rotated.iter().map(|two| two.split(' ').next())).len() > 5,
+        "{rotated:?}"
+    );
 }
 
 #[test]
