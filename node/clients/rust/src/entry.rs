@@ -88,7 +88,7 @@ impl Entry {
             200 => {
                 let value =
                     Value { data: reply.body.clone(), content_type: header("content-type") };
-                Self { siblings: vec![value], expires: expiry(reply), ..missing }
+                Self { siblings: vec![value], expires: expiry(reply)?, ..missing }
             }
             300 => Self::from_siblings(
                 serde_json::from_slice(&reply.body).map_err(|_| Error::from_reply(reply))?,
@@ -102,17 +102,12 @@ impl Entry {
     }
 }
 
-fn expiry(reply: &Reply) -> Option<SystemTime> {
-    let number = |name| reply.header(name)?.trim_end_matches('s').parse().ok();
-    match number("x-kvasir-expires-ms") {
-        Some(ms) => UNIX_EPOCH.checked_add(Duration::from_millis(ms)),
-        // Nodes before 0.9 send only the remaining seconds, rounded up. A whole second does not
-        // drift when it is written back.
-        None => {
-            let at = UNIX_EPOCH.elapsed().ok()?.as_secs().checked_add(number("x-kvasir-ttl")?)?;
-            UNIX_EPOCH.checked_add(Duration::from_secs(at))
-        }
+fn expiry(reply: &Reply) -> Result<Option<SystemTime>> {
+    let ms = reply.header("x-kvasir-expires-ms").and_then(|ms| ms.parse().ok());
+    if ms.is_none() && reply.header("x-kvasir-ttl").is_some() {
+        return Err(Error::other("the node sent a TTL without its end: upgrade it to 0.9"));
     }
+    Ok(ms.and_then(|ms| UNIX_EPOCH.checked_add(Duration::from_millis(ms))))
 }
 
 /// An acknowledged write.
@@ -130,20 +125,31 @@ pub struct WriteResult {
 mod tests {
     use super::*;
 
-    /// Reads a 404 as nodes before 0.10 send it, whoever responded.
-    fn read_missing(agreed: &str, owners: &str, is_sloppy: bool) -> Result<usize, ErrorKind> {
-        let headers = [("x-kvasir-replicas", agreed), ("x-kvasir-owners", owners)];
-        let headers = headers.map(|(name, value)| (name.parse().unwrap(), value.parse().unwrap()));
-        let reply = Reply {
-            status: 404,
-            headers: headers.into_iter().collect(),
-            body: r#"{"code": "not_found"}"#.into(),
+    fn reply(status: u16, headers: &[(&str, &str)], body: &'static str) -> Reply {
+        let parse = |(name, value): &(&str, &str)| (name.parse().unwrap(), value.parse().unwrap());
+        Reply {
+            status,
+            headers: headers.iter().map(parse).collect(),
+            body: body.into(),
             server: String::new(),
             retries: 0,
             may_be_stored: false,
-        };
-        let entry = Entry::from_reply(&reply, is_sloppy);
+        }
+    }
+
+    /// Reads a 404 as nodes before 0.10 send it, whoever responded.
+    fn read_missing(agreed: &str, owners: &str, is_sloppy: bool) -> Result<usize, ErrorKind> {
+        let headers = [("x-kvasir-replicas", agreed), ("x-kvasir-owners", owners)];
+        let entry = Entry::from_reply(&reply(404, &headers, r#"{"code": "not_found"}"#), is_sloppy);
         entry.map(|entry| entry.siblings.len()).map_err(|error| error.kind())
+    }
+
+    #[test]
+    fn ttl_without_its_end_is_refused() {
+        let headers = [("x-kvasir-ttl", "2s"), ("x-kvasir-expires-ms", "1500")];
+        let read = |headers| Entry::from_reply(&reply(200, headers, "v"), false);
+        assert_eq!(read(&headers).unwrap().expires, Some(UNIX_EPOCH + Duration::from_millis(1500)));
+        assert!(read(&headers[..1]).unwrap_err().to_string().contains("upgrade it to 0.9"));
     }
 
     #[test]

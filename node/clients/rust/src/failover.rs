@@ -26,7 +26,7 @@ use crate::{Connections, Dial, SendError, ServerAddress, TlsHandshakeError};
 
 /// Marks a put as the retry of an attempt that may have been stored.
 const REPEATS_HEADER: &str = "x-kvasir-repeats";
-/// The number of owners that responded to a read, as in `2/3`. Nodes before 0.8 omit it.
+/// The number of owners that responded to a read, as in `2/3`.
 pub const OWNERS_HEADER: &str = "x-kvasir-owners";
 /// The number of replicas that agreed on a read, in the same form.
 const REPLICAS_HEADER: &str = "x-kvasir-replicas";
@@ -132,7 +132,6 @@ pub(crate) struct Problem {
     #[serde(default)]
     pub detail: String,
     pub hint: Option<String>,
-    #[serde(alias = "mayBeStored")]
     pub may_be_stored: Option<bool>,
 }
 

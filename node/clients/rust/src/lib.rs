@@ -53,6 +53,3 @@ pub use tls::{Stream, Tls, TlsConfigError, Wire};
 pub use tls_error::TlsHandshakeError;
 pub use update::Update;
 pub use write::{Delete, Put};
-
-// The names before 0.8. These are re-exports, since variants cannot be imported through an alias.
-pub use {SendError as Broken, TlsConfigError as Unusable, TlsHandshakeError as Distrust};

@@ -110,10 +110,10 @@ struct Guard {
 }
 
 impl Lock {
-    /// Returns the fencing number, which is above those of all earlier holders. Fails if the
-    /// cluster's feature level is below 9.
+    /// Returns the fencing number, which is above those of all earlier holders. Fails if the node
+    /// sent none.
     pub fn fence(&self) -> Result<u64> {
-        let message = "fencing numbers need feature level 9: finish the cluster's upgrade";
+        let message = "the node sent no fencing number: upgrade the cluster to feature level 9";
         self.fence.ok_or_else(|| Error::new(ErrorKind::Lock, message))
     }
 

@@ -45,10 +45,8 @@ impl<T> Stream for Results<T> {
 struct Page {
     keys: Vec<ListedKey>,
     next: Option<String>,
-    /// Nodes before 0.8 omit it.
-    owners: Option<u32>,
+    owners: u32,
     /// Nodes before 0.10 count fallback replicas without being asked to.
-    #[serde(default)]
     standins: u32,
 }
 
@@ -100,7 +98,7 @@ impl Client {
     async fn read_page(&self, target: String) -> Result<Page> {
         let reply = self.send(ApiRequest::get(target)).await?;
         match serde_json::from_slice::<Page>(&reply.body) {
-            Ok(page) if page.owners == Some(0) || (page.standins > 0 && !self.is_sloppy()) => {
+            Ok(page) if page.owners == 0 || (page.standins > 0 && !self.is_sloppy()) => {
                 Err(Error::no_owner())
             }
             Ok(page) if reply.status == 200 => Ok(page),

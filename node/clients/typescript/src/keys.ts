@@ -69,10 +69,9 @@ export function entryOf(reply: Reply, options: ReadOptions): Entry {
   if (reply.status === 404 && isUnconfirmed(header(reply, "x-kvasir-replicas"), header(reply, "x-kvasir-owners"), options)) throw new NoOwnerError();
   const read = [header(reply, "x-kvasir-context"), header(reply, "etag"), !lacksOwners(reply)] as const;
   if (reply.status !== 200) return listedEntry(reply.status === 300 ? json(reply) : [], ...read);
-  // Nodes before 0.9 send only the remaining seconds, rounded up. A whole second does not drift when it is written back.
-  const [at, ttl] = [header(reply, "x-kvasir-expires-ms"), header(reply, "x-kvasir-ttl")];
-  const expires = ttl ? new Date(at ? Number(at) : 1000 * (Math.floor(Date.now() / 1000) + parseInt(ttl))) : undefined;
-  return new Entry([toValue(reply.body, header(reply, "content-type"))], ...read, expires);
+  const at = header(reply, "x-kvasir-expires-ms");
+  if (!at && header(reply, "x-kvasir-ttl")) throw new KvasirError("the node sent a TTL without its end: upgrade it to 0.9");
+  return new Entry([toValue(reply.body, header(reply, "content-type"))], ...read, at ? new Date(Number(at)) : undefined);
 }
 
 /** One key of a cluster. */

@@ -76,12 +76,10 @@ async function hold<T>(lease: Lease, work: (lock: Lock) => Promise<T>): Promise<
       return lost.signal;
     },
     get fence() {
-      if (lease.fence === undefined) throw new LockError("fencing numbers need feature level 9: finish the cluster's upgrade");
+      if (lease.fence === undefined) throw new LockError("the node sent no fencing number: upgrade the cluster to feature level 9");
       return lease.fence;
     },
   };
-  // Copying or logging the lock must not throw.
-  Object.defineProperty(lock, "fence", { enumerable: lease.fence !== undefined });
   try {
     const result = await work(lock);
     lock.signal.throwIfAborted();

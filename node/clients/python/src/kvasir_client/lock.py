@@ -67,7 +67,7 @@ class Lease:
     @property
     def fence(self) -> int:
         if self._fence is None:
-            raise LockError("fencing numbers need feature level 9: finish the cluster's upgrade")
+            raise LockError("the node sent no fencing number: upgrade the cluster to feature level 9")
         return self._fence
 
     def end(self) -> None:

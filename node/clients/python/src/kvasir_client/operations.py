@@ -95,12 +95,12 @@ def listed_entry(siblings: list[dict[str, Any]]) -> Entry:
 
 
 def expiry_of(headers: httpx.Headers) -> datetime | None:
+    if "x-kvasir-ttl" not in headers:
+        return None
     try:
-        if at := headers.get("x-kvasir-expires-ms"):
-            return EPOCH + int(at) * MILLISECOND
-        # Nodes before 0.9 send only the remaining seconds, rounded up. A whole second does not drift when it is written back.
-        ttl = headers.get("x-kvasir-ttl")
-        return datetime.now(UTC).replace(microsecond=0) + timedelta(seconds=int(ttl[:-1])) if ttl else None
+        return EPOCH + int(headers["x-kvasir-expires-ms"]) * MILLISECOND
+    except KeyError:
+        raise KvasirError("the node sent a TTL without its end: upgrade it to 0.9") from None
     except OverflowError:
         return datetime.max.replace(tzinfo=UTC)
 
