@@ -197,7 +197,7 @@ struct ListOutput {
     usage: Option<ClusterUsage>,
 }
 
-/// Fetches key counts and sizes. Returns `None` on any error, such as a node before 0.7.
+/// Fetches key counts and sizes. Returns `None` on any error.
 async fn usage(client: &Client) -> Option<ClusterUsage> {
     let target =
         format!("/v1/usage?timeout={}ms", client.server_timeout().as_millis().clamp(2, 4_000) / 2);
@@ -230,7 +230,7 @@ async fn list(arguments: &List) -> Result<Exit, Failure> {
     output::print_line(&output::table(&[&TITLES[..], &["KEYS", "SIZE"]].concat(), &[9, 10], rows))?;
     if !usage.is_some_and(|usage| usage.complete) {
         eprintln!(
-            "warning: counts are incomplete: nodes are down, still counting or older than 0.7, or there are thousands of buckets"
+            "warning: counts are incomplete: nodes are down or still counting, or there are thousands of buckets"
         );
     }
     Ok(Exit::Ok)

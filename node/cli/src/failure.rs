@@ -175,8 +175,7 @@ fn command_line_hint(code: &str) -> Option<&'static str> {
 
 /// Returns whether a failed write may still be stored, if the response states it.
 pub fn may_be_stored(problem: &Problem) -> Option<bool> {
-    let facts = &problem.facts;
-    facts.get("may_be_stored").or_else(|| facts.get("mayBeStored"))?.as_bool()
+    problem.facts.get("may_be_stored")?.as_bool()
 }
 
 fn fact(problem: &Problem, name: &str) -> Option<u64> {

@@ -55,11 +55,9 @@ pub struct Page {
     /// How long a background reader should wait before the next page, to leave room for clients.
     #[serde(default)]
     pub rest_ms: u64,
-    /// The fewest owners that responded in any partition of the page. Nodes before 0.8 omit it.
-    #[serde(default)]
-    owners: Option<u32>,
+    /// The fewest owners that responded in any partition of the page.
+    owners: u32,
     /// The most fallback replicas that responded in any partition of the page.
-    #[serde(default)]
     #[serde(rename = "standins")]
     fallbacks: u32,
 }
@@ -67,7 +65,7 @@ pub struct Page {
 impl Page {
     /// Whether only fallback replicas responded for some partition, so that its keys are missing.
     pub fn lacks_owners(&self) -> bool {
-        self.owners == Some(0)
+        self.owners == 0
     }
 
     /// Whether fallback replicas were counted in place of owners, so that keys may be missing.
@@ -240,6 +238,12 @@ mod tests {
         for (bucket, prefix) in [(0, 0), (256, 0), (1, 4_097)] {
             assert_eq!(list(bucket, prefix).check().unwrap_err().exit, Exit::Usage);
         }
+    }
+
+    #[test]
+    fn page_that_does_not_count_its_owners_is_refused() {
+        let page = serde_json::from_str::<Page>(r#"{"keys":[],"next":null,"standins":0}"#);
+        assert!(page.unwrap_err().to_string().contains("missing field `owners`"));
     }
 
     #[test]

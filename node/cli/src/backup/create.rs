@@ -121,10 +121,7 @@ fn explain_quorum(mut failure: Failure, level: ReadLevel) -> Failure {
                 "bring nodes back and run it again; if their volumes are lost, \
                                   add `-r one` to save what is left"
             }
-            ReadLevel::One => {
-                "run it again once `kvasir status` shows the lost nodes as down; \
-                               nodes before 0.8 do not support `-r one`"
-            }
+            ReadLevel::One => "run it again once `kvasir status` shows the lost nodes as down",
         }
         .to_owned();
     }
@@ -165,11 +162,7 @@ async fn copy(
     run.copy_all_parts(manifest, arguments.parallel as usize).await?;
     let BucketList { cluster, buckets, fence_floor_us, .. } = fetch_cluster_state(client).await?;
     manifest.fence_floor_us = manifest.fence_floor_us.max(fence_floor_us);
-    if cluster
-        .as_ref()
-        .zip(manifest.cluster.as_ref())
-        .is_some_and(|(current, initial)| current != initial)
-    {
+    if cluster != manifest.cluster {
         manifest.chunks.clear();
         let message = "the servers now belong to a different cluster than when the backup began";
         return Err(Failure::error(message, "pass only nodes of one cluster to --server"));

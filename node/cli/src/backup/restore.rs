@@ -111,14 +111,6 @@ impl RestoreRun<'_> {
     /// Selects the backup and returns it with the lock to request. Does not modify the cluster.
     async fn plan(&self, report: &mut Report) -> Result<(Manifest, RestoreLock), Failure> {
         let cluster = fetch_cluster_state(self.client).await?;
-        if cluster.cluster.is_none() {
-            let message =
-                "nothing was restored: nodes before 0.7 cannot lock buckets for a restore";
-            return Err(Failure::error(
-                message,
-                "upgrade the nodes, or use the kvasir command of their version",
-            ));
-        }
         let NamedManifest { name, manifest } =
             self.select_backup(&cluster.restores, report).await?;
         report.record_backup(&name, &manifest);

@@ -46,7 +46,7 @@ impl Exchange for FakeNode {
                 let cluster = serde_json::json!({ "id": id, "name": "c" });
                 serde_json::json!({ "epoch": 1, "cluster": cluster, "defaults": defaults, "buckets": {} })
             }
-            Some(part) => serde_json::json!({ "next": null, "progress": 1.0, "keys": [{
+            Some(part) => serde_json::json!({ "next": null, "owners": 3, "standins": 0, "keys": [{
                 "bucket": "b", "key": format!("k{part}"), "siblings": 1, "bytes": 1,
                 "values": [{ "value_b64": "eA==" }],
             }]}),

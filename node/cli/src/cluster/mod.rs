@@ -30,7 +30,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use super::AdminTarget;
-use super::client::{ApiRequest, Client, Reply};
+use super::client::{ApiRequest, Client};
 use super::failure::{Exit, Failure};
 use super::output::{self, Format};
 use super::simulate::{Simulate, simulate};
@@ -143,11 +143,7 @@ pub async fn status(arguments: &StatusArguments) -> Result<Exit, Failure> {
 /// so a member of that cluster is preferred if the client has one among its servers. Later requests
 /// go to the same server.
 async fn member_status(client: &Client, target: &str) -> Result<Status, Failure> {
-    let first: Status = match client.send(&ApiRequest::get(target)).await? {
-        // Version 0.6 rejects the `usage` parameter.
-        reply if reply.status == 400 => get_json(client, routes::STATUS).await?,
-        reply => parse_reply(client, target, &reply)?,
-    };
+    let first: Status = get_json(client, target).await?;
     let members = || first.nodes.iter().filter(|node| node.epoch.is_some());
     if first.cluster.is_some() || members().next().is_none() {
         return Ok(first);
@@ -272,14 +268,7 @@ pub(super) async fn get_json<T: DeserializeOwned>(
     client: &Client,
     target: &str,
 ) -> Result<T, Failure> {
-    parse_reply(client, target, &client.send(&ApiRequest::get(target)).await?)
-}
-
-fn parse_reply<T: DeserializeOwned>(
-    client: &Client,
-    target: &str,
-    reply: &Reply,
-) -> Result<T, Failure> {
+    let reply = &client.send(&ApiRequest::get(target)).await?;
     if reply.status != 200 {
         let problem = serde_json::from_slice::<Problem>(&reply.body).ok();
         if problem.is_some_and(|problem| problem.code == code::NOT_FORMED) {

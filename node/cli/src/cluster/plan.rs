@@ -160,7 +160,7 @@ pub(super) fn request(
             factors::parse(&text, &current, &members.map(|node| &*node.datacenter).collect())?;
     }
     if matches!(change.kind, Kind::Replicas | Kind::Update) {
-        require_level_9(status)?;
+        require_member(status)?;
     }
     let (node, by) = (resolve(&name, change.kind == Kind::Join)?, resolve(&change.by, true)?);
     check_flags(change, status.nodes.iter().find(|row| Some(row.id) == node), status)?;
@@ -210,20 +210,12 @@ pub(super) fn request(
     })
 }
 
-/// Refuses what an older node would not understand. Newer ones check the level themselves.
-pub(super) fn require_level_9(status: &Status) -> Result<(), Failure> {
-    match (&status.cluster, &status.feature_level) {
-        (None, _) => Err(Failure::new(
-            Exit::Unavailable,
-            "this node is not part of a cluster yet",
-            "name a member with --admin",
-        )),
-        (_, None) => Err(Failure::error(
-            "this operation needs feature level 9",
-            "upgrade all nodes to 0.9 first",
-        )),
-        _ => Ok(()),
+pub(super) fn require_member(status: &Status) -> Result<(), Failure> {
+    if status.cluster.is_none() {
+        let message = "this node is not part of a cluster yet";
+        return Err(Failure::new(Exit::Unavailable, message, "name a member with --admin"));
     }
+    Ok(())
 }
 
 fn check_flags(change: &Change, node: Option<&NodeStatus>, status: &Status) -> Result<(), Failure> {

@@ -9,7 +9,7 @@ use kvasir_admin_api::{OperationState, RecoverRequest, RecoveryPlan, routes};
 
 use super::apply::{WaitOptions, wait_for_operation};
 use super::operations::send_json;
-use super::plan::{require_level_9, resolve};
+use super::plan::{require_member, resolve};
 use super::{get_json, member_status};
 use crate::AdminTarget;
 use crate::failure::{Exit, Failure};
@@ -60,7 +60,7 @@ pub async fn recover(arguments: &RecoverArguments) -> Result<Exit, Failure> {
     let client =
         AdminTarget { timeout: admin.timeout.max(TIMEOUT_MIN), ..admin.clone() }.client()?;
     let status = member_status(&client, routes::STATUS).await?;
-    require_level_9(&status)?;
+    require_member(&status)?;
     let names = arguments.lost.iter().map(|name| name.trim()).filter(|name| !name.is_empty());
     let lost = names.map(|name| resolve(name, false, &status)).collect::<Result<_, _>>()?;
     let request = RecoverRequest { lost, accept_loss, trust_volumes };

@@ -78,10 +78,7 @@ pub fn status(status: &Status, now_secs: u64, colour: bool) -> String {
         let rows = status.nodes.iter().map(node_row).collect();
         parts.push(format!("\n{}", table(&titles, &[5, 6, 7], rows)));
     }
-    // Nodes before 0.9 send no advice.
-    parts.extend(
-        status.next.clone().or_else(|| status.advice()).map(|next| format!("\nnext: {next}")),
-    );
+    parts.extend(status.next.iter().map(|next| format!("\nnext: {next}")));
     parts.join("\n")
 }
 
@@ -490,6 +487,7 @@ mod tests {
             "nodes": [node(0, "alive"), node(1, "suspect"), node(2, "down")],
         }))
         .unwrap();
+        let status = Status { next: status.advice(), ..status };
         assert_eq!(
             super::status(&status, 0, false),
             "\
@@ -563,7 +561,7 @@ next: node cccccccc is down for 1 m: start it again on dev-2"
             "nodes": [node(0, "alive"), node(1, "alive"), node(2, "alive")],
         }))
         .unwrap();
-        let text = super::status(&status, 0, false);
+        let text = super::status(&Status { next: status.advice(), ..status }, 0, false);
         let (a, b) = (short_id(id(0)), short_id(id(1)));
         let line = format!("  machine w1 holds two replicas of 2 partitions: nodes {a}, {b}");
         assert_eq!(text.lines().nth(1), Some(line.as_str()), "{text}");

@@ -78,6 +78,7 @@ impl FakeServer {
                 }
                 false => json!({
                     "keys": (from..end).map(key).collect::<Vec<_>>(), "next": next, "progress": 0.5,
+                    "owners": 3, "standins": 0,
                 }),
             };
             let (status, body) = (if failed { 400 } else { 200 }, body.to_string());

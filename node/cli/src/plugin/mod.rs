@@ -205,18 +205,14 @@ fn restart(kubectl: &Kubectl, name: &str) -> Result<ExitCode, Failure> {
         return Err(hibernated_error(kubectl, name));
     }
     warn_if_paused(&cluster, name);
-    // The API server defaults `restartRevision`, so only a CRD before 0.7 lacks it.
-    let follow_up = if let Some(revision) = cluster["spec"]["restartRevision"].as_i64() {
-        let patch = serde_json::json!({"spec": {"restartRevision": revision + 1}}).to_string();
-        kubectl.output(&["patch", "kvc", name, "--type=merge", "--patch", &patch])?;
-        format!("to wait: kubectl wait kvc/{name} --for=condition=Ready --timeout=30m{flags}")
-    } else {
-        let selector = kubectl::selector(name);
-        kubectl.output(&["rollout", "restart", "statefulset", "--selector", &selector])?;
-        format!("to watch: kubectl get pods -l {selector} -w{flags}")
-    };
+    let revision = cluster["spec"]["restartRevision"].as_i64().ok_or_else(|| {
+        Failure::error(format!("{name} has no spec.restartRevision"), "upgrade the operator's CRDs")
+    })?;
+    let patch = serde_json::json!({"spec": {"restartRevision": revision + 1}}).to_string();
+    kubectl.output(&["patch", "kvc", name, "--type=merge", "--patch", &patch])?;
     print_line(&format!(
-        "the nodes of {name} will restart one at a time while the ring is healthy\n{follow_up}"
+        "the nodes of {name} will restart one at a time while the ring is healthy\nto wait: \
+         kubectl wait kvc/{name} --for=condition=Ready --timeout=30m{flags}"
     ))?;
     Ok(ExitCode::SUCCESS)
 }

@@ -15,7 +15,7 @@ use flate2::Compression;
 use flate2::write::GzEncoder;
 use serde_json::Value;
 
-use super::forward::{self, ADMIN_PORT};
+use super::forward;
 use super::kubectl::{Kubectl, NodePod, selector};
 use super::redaction::{redact_objects, redact_text};
 use crate::failure::{Exit, Failure};
@@ -101,7 +101,6 @@ impl Archive {
     ) -> std::io::Result<Vec<String>> {
         let mut missing = Vec::new();
         let entries = cluster_entries(name, cluster["status"]["operatorNamespace"].as_str());
-        let namespace = cluster["metadata"]["namespace"].as_str().unwrap_or("default").to_owned();
         self.add("cluster.json", &redacted_json(cluster))?;
         let pods = kubectl.pods(name).unwrap_or_default();
         // Names of the objects collected so far, used to select their events.
@@ -117,7 +116,7 @@ impl Archive {
                     redacted_json(all)
                 }),
                 OutputKind::Events => kubectl.json(&args).map(|all| events(&all, name, &names)),
-                OutputKind::Admin => admin_get(kubectl, &namespace, args[0], args[1]),
+                OutputKind::Admin => forward::block_on(forward::get(kubectl, args[0], args[1])),
             };
             match content {
                 Ok(content) if content.is_empty() && file == OPERATOR_LOG => missing.push(format!(
@@ -137,23 +136,6 @@ impl Archive {
         let mut file = self.tar.into_inner()?.finish()?;
         file.flush()
     }
-}
-
-/// Fetches a path from a pod's admin port. A NetworkPolicy can block the pod proxy, so that is only
-/// the fallback, for users who may not forward ports.
-fn admin_get(
-    kubectl: &Kubectl,
-    namespace: &str,
-    pod: &str,
-    path: &str,
-) -> Result<Vec<u8>, Failure> {
-    forward::block_on(forward::get(kubectl, pod, path)).or_else(|mut failure| {
-        let url = format!("/api/v1/namespaces/{namespace}/pods/{pod}:{ADMIN_PORT}/proxy{path}");
-        kubectl.output(&["get", "--raw", &url]).map_err(|proxy| {
-            failure.message += &format!("; through the pod proxy: {}", proxy.message);
-            failure
-        })
-    })
 }
 
 /// A file in the archive, and the kubectl arguments that produce it.

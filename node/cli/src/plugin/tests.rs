@@ -78,8 +78,7 @@ fn pod(name: &str, ready: &str) -> Value {
 }
 
 fn cluster(hibernated: bool) -> (&'static str, Value) {
-    let object = json!({"metadata": {"namespace": "shop"}, "spec": {"hibernated": hibernated}});
-    ("kvclusters.kvasir.dev", object)
+    ("kvclusters.kvasir.dev", json!({"spec": {"hibernated": hibernated, "restartRevision": 4}}))
 }
 
 #[test]
@@ -144,7 +143,7 @@ fn restart_hibernate_and_wake_call_kubectl() {
     assert_eq!(
         [&*calls[1], &*calls[3], &*calls[5]],
         [
-            "rollout restart statefulset --selector kvasir.dev/cluster=demo",
+            r#"patch kvc demo --type=merge --patch {"spec":{"restartRevision":5}}"#,
             r#"patch kvc demo --type=merge --patch {"spec":{"hibernated":true}}"#,
             r#"patch kvc demo --type=merge --patch {"spec":{"hibernated":false}}"#,
         ]
@@ -161,14 +160,10 @@ fn restart_hibernate_and_wake_call_kubectl() {
 }
 
 #[test]
-fn restart_bumps_revision_so_ready_can_be_awaited() {
-    let fake =
-        FakeKubectl::new(&[("kvclusters.kvasir.dev", json!({"spec": {"restartRevision": 4}}))]);
-    fake.run(&["restart", "demo"]).unwrap();
-    assert_eq!(
-        fake.calls()[1..],
-        [r#"patch kvc demo --type=merge --patch {"spec":{"restartRevision":5}}"#]
-    );
+fn restart_is_refused_if_the_crd_has_no_revision() {
+    let fake = FakeKubectl::new(&[("kvclusters.kvasir.dev", json!({"spec": {}}))]);
+    assert!(fake.run(&["restart", "demo"]).unwrap_err().hint.contains("CRDs"));
+    assert_eq!(fake.calls().len(), 1, "nothing is changed");
 }
 
 fn unpacked(path: &Path) -> Vec<(String, String)> {
@@ -254,13 +249,11 @@ fn report_collects_available_data_and_redacts_secrets() {
 }
 
 #[test]
-fn report_reads_metrics_through_pod_proxy_if_forwarding_fails() {
+fn report_lists_metrics_as_missing_if_forwarding_fails() {
     let pods = json!({"items": [pod("demo-a-0", "True")]});
     let fake = FakeKubectl::new(&[cluster(false), ("pods", pods)]);
     let file = fake.dir.path().join("report.tar.gz");
     fake.run(&["report", "demo", "--file", file.to_str().unwrap()]).unwrap();
-    let proxied = "get --raw /api/v1/namespaces/shop/pods/demo-a-0:9098/proxy/metrics";
-    assert!(fake.calls().iter().any(|call| call == proxied), "{:?}", fake.calls());
-    let metrics = unpacked(&file).into_iter().find(|(path, _)| path.ends_with("/metrics.txt"));
-    assert_eq!(metrics.unwrap().1, "said\n");
+    let (_, missing) = unpacked(&file).pop().unwrap();
+    assert!(missing.contains("nodes/demo-a-0/metrics.txt: "), "{missing}");
 }
