@@ -100,11 +100,11 @@ fn ca_is_selected_from_bundle_by_key() {
 
 #[test]
 fn keys_in_older_forms_are_read() {
-    // The SEC1 key is from `openssl ecparam -name prime256v1 -genkey`, the PKCS#1 key from `openssl
-    // genrsa -traditional`, and the certificates from `openssl req -x509`.
-    let elliptic = include_str!("tests/sec1.pem");
+    // The SEC1 keys are from `openssl ecparam -genkey`, the PKCS#1 key from `openssl genrsa
+    // -traditional`, and the certificates from `openssl req -x509`.
+    let (p256, p384) = (include_str!("tests/sec1.pem"), include_str!("tests/sec1-p384.pem"));
     let rsa = include_str!("tests/pkcs1.pem");
-    for bundle_pem in [elliptic, rsa] {
+    for bundle_pem in [p256, p384, rsa] {
         let authority = Authority::from_pem(bundle_pem, bundle_pem).unwrap();
         let issued =
             authority.issue(&CertificateSubject::user("shop").unwrap(), now(), DAYS).unwrap();
@@ -168,8 +168,16 @@ fn file_encodings_are_decoded_or_reported() {
     let with_bom = format!("\u{feff}{certificate}");
     let utf16: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
     assert_eq!(pem_text(with_bom.repeat(2).as_bytes()), Ok(certificate.repeat(2)));
-    assert_eq!(pem_text(&utf16).as_ref(), Ok(certificate));
-    assert!(pem_text(&ca.certificate().der).unwrap_err().cause.contains("DER"));
+    let from_windows =
+        pem_text(format!("{with_bom}{key}").replace('\n', "\r\n").as_bytes()).unwrap();
+    assert_eq!(
+        Authority::from_pem(&from_windows, &from_windows).unwrap().certificate(),
+        ca.certificate()
+    );
+    assert!(pem_text(&utf16).unwrap_err().cause.contains("UTF-16"));
+    for der in [&ca.certificate().der, &key::parse(key).unwrap().serialize_der()] {
+        assert!(pem_text(der).unwrap_err().cause.contains("DER"));
+    }
     assert!(
         check_key(&key.replace("PRIVATE", "ENCRYPTED PRIVATE"))
             .unwrap_err()

@@ -151,7 +151,6 @@ impl Credentials {
     }
 }
 
-/// Reads a PEM file in UTF-8 or UTF-16.
 pub(crate) fn read_pem(path: &Path) -> std::io::Result<String> {
     pem_text(&std::fs::read(path)?).map_err(std::io::Error::other)
 }

@@ -8,8 +8,10 @@ use std::io::{IsTerminal, Write};
 use clap::ValueEnum;
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, Table};
+use console::Term;
 pub use kvasir_admin_api::text::{age, grouped};
 use serde::Serialize;
+use unit_prefix::NumberPrefix;
 
 use super::failure::{Exit, Failure};
 use super::sanitize::escaped;
@@ -25,16 +27,12 @@ pub enum Format {
 
 /// Whether standard error may show progress bars and colour.
 pub fn is_stderr_interactive() -> bool {
-    std::io::stderr().is_terminal() && no_color_is_unset()
+    Term::stderr().features().colors_supported()
 }
 
 /// Whether standard output may use colour.
 pub fn is_stdout_coloured() -> bool {
-    std::io::stdout().is_terminal() && no_color_is_unset()
-}
-
-fn no_color_is_unset() -> bool {
-    std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
+    Term::stdout().features().colors_supported()
 }
 
 /// Renders a table, escaping the cells. The columns in `right` are right-aligned.
@@ -98,16 +96,10 @@ pub fn counted(number: u64, noun: &str) -> String {
 
 /// Formats a size with a binary unit and one decimal.
 pub fn bytes(count: u64) -> String {
-    const UNITS: [&str; 5] = ["KiB", "MiB", "GiB", "TiB", "PiB"];
-    if count < 1024 {
-        return format!("{count} B");
+    match NumberPrefix::binary(count as f64) {
+        NumberPrefix::Standalone(_) => format!("{count} B"),
+        NumberPrefix::Prefixed(prefix, value) => format!("{value:.1} {prefix}B"),
     }
-    let (mut value, mut unit) = (count as f64 / 1024.0, 0);
-    while value >= 1024.0 && unit + 1 < UNITS.len() {
-        value /= 1024.0;
-        unit += 1;
-    }
-    format!("{value:.1} {}", UNITS[unit])
 }
 
 /// Formats a key or value on one line of at most `width` characters, in hex if not printable.
@@ -116,10 +108,7 @@ pub fn preview(value: &[u8], width: usize) -> String {
         Ok(text) if !text.chars().any(|c| c.is_control() && c != '\n' && c != '\t') => {
             text.replace('\n', "\\n").replace('\t', "\\t")
         }
-        _ => {
-            let shown = &value[..value.len().min(width)];
-            shown.iter().fold("0x".to_owned(), |out, byte| out + &format!("{byte:02x}"))
-        }
+        _ => format!("0x{}", hex::encode(&value[..value.len().min(width)])),
     };
     if text.chars().count() <= width {
         return text;

@@ -84,16 +84,8 @@ pub fn suggest(name: &str, arguments: &[&str], options: &[&str], server: &str) -
         true => [&options[..], &["--"], arguments].concat(),
         false => [arguments, &options].concat(),
     };
-    format!("kvasir {name} {}", Vec::from_iter(words.into_iter().map(shell_quote)).join(" "))
-}
-
-/// Quotes a word for a POSIX shell.
-pub fn shell_quote(word: &str) -> String {
-    let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@%+=,".contains(c);
-    if !word.is_empty() && word.chars().all(plain) {
-        return word.to_owned();
-    }
-    format!("'{}'", word.replace('\'', r"'\''"))
+    let words = shlex::Quoter::new().allow_nul(true).join(words);
+    format!("kvasir {name} {}", words.expect("only a NUL can be refused"))
 }
 
 #[cfg(test)]
@@ -128,7 +120,7 @@ VTAG              MODIFIED              BYTES  TYPE        VALUE
         assert!(
             failure
                 .hint
-                .ends_with(r"kvasir put default 'it'\''s' VALUE --context tok --server host:1"),
+                .ends_with(r#"kvasir put default "it's" VALUE --context tok --server host:1"#),
             "{failure}"
         );
         let command = suggest("where", &["b", "-x"], &[], "host:1");

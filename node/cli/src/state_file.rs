@@ -67,7 +67,7 @@ pub fn digest(file: &mut File, from: u64, count: u64) -> std::io::Result<String>
     file.seek(SeekFrom::Start(from))?;
     let mut bytes = Vec::new();
     file.take(count).read_to_end(&mut bytes)?;
-    Ok(Sha256::digest(&bytes).iter().fold(String::new(), |out, byte| out + &format!("{byte:02x}")))
+    Ok(hex::encode(Sha256::digest(&bytes)))
 }
 
 pub fn save(path: &Path, state: &impl Serialize) -> Result<(), Failure> {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use console::{Color, style};
 pub use kvasir_admin_api::text::short_id;
 use kvasir_admin_api::{
     AccessStatus, ActorName, DocumentResponse, FeatureLevelStatus, LevelBlockerReason, Liveness,
@@ -167,13 +168,12 @@ fn access_warnings(access: &AccessStatus) -> impl Iterator<Item = String> {
 }
 
 fn colorize(line: &str, verdict: Verdict, colour: bool) -> String {
-    let code = match verdict {
-        _ if !colour => return line.to_owned(),
-        Verdict::Safe => "32",
-        Verdict::Degraded => "33",
-        Verdict::Unavailable | Verdict::Missing | Verdict::Unformed => "31",
+    let shade = match verdict {
+        Verdict::Safe => Color::Green,
+        Verdict::Degraded => Color::Yellow,
+        Verdict::Unavailable | Verdict::Missing | Verdict::Unformed => Color::Red,
     };
-    format!("\u{1b}[{code}m{line}\u{1b}[0m")
+    style(line).fg(shade).force_styling(colour).to_string()
 }
 
 fn node_row(node: &NodeStatus) -> Vec<String> {

@@ -44,7 +44,10 @@ impl Config {
         let tls =
             (ca.is_some() || cert.is_some()).then(|| Tls::from_files(ca.as_deref(), identity));
         let tls = tls.transpose().map_err(|error| {
-            Error::other(format!("KVASIR_CA, KVASIR_CERT or KVASIR_KEY is invalid: {error}"))
+            Error::other(format!(
+                "KVASIR_CA, KVASIR_CERT or KVASIR_KEY is invalid: {error}; each must name a PEM \
+                 file in UTF-8, not in UTF-16 or DER"
+            ))
         })?;
         let token_file = variable("KVASIR_TOKEN_FILE").map(|path| Token::File(path.into()));
         let token = token_file.or_else(|| variable("KVASIR_TOKEN").map(Token::Fixed));

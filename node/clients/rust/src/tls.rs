@@ -135,7 +135,8 @@ fn client_config(
         None => config.with_no_client_auth(),
         Some((chain, key)) => {
             let chain = parse_certificates(chain).ok_or(TlsConfigError::Certificate)?;
-            let key = PrivateKeyDer::from_pem_slice(key).map_err(|_| TlsConfigError::Key)?;
+            let key = PrivateKeyDer::from_pem_slice(&without_bom(key))
+                .map_err(|_| TlsConfigError::Key)?;
             config.with_client_auth_cert(chain, key).map_err(|error| match error {
                 Error::InconsistentKeys(_) => TlsConfigError::Mismatch,
                 Error::InvalidCertificate(_) => TlsConfigError::Certificate,
@@ -166,8 +167,14 @@ fn config_builder(
 
 /// Parses all certificates in a PEM text. Returns `None` if there are none or one is malformed.
 fn parse_certificates(pem: &[u8]) -> Option<Vec<CertificateDer<'static>>> {
-    let all: Vec<_> = CertificateDer::pem_slice_iter(pem).collect::<Result<_, _>>().ok()?;
+    let all: Vec<_> =
+        CertificateDer::pem_slice_iter(&without_bom(pem)).collect::<Result<_, _>>().ok()?;
     (!all.is_empty()).then_some(all)
+}
+
+/// Removes byte order marks, since the PEM parser would skip the section that follows one.
+fn without_bom(pem: &[u8]) -> Vec<u8> {
+    String::from_utf8_lossy(pem).replace('\u{feff}', "").into_bytes()
 }
 
 pub(crate) fn server_name(host: &str) -> Option<ServerName<'static>> {

@@ -173,6 +173,16 @@ fn tls_config_error_names_the_invalid_input() {
 }
 
 #[tokio::test]
+async fn pem_may_have_byte_order_marks_and_crlf() {
+    let ((other, _), (authority, node)) = (cluster(&[], 0), cluster(&[], 0));
+    let saved = |pem: &str| format!("\u{feff}{}", pem.replace('\n', "\r\n")).into_bytes();
+    let bundle = [&other, &authority].map(|ca| saved(&ca.pem().certificate)).concat();
+    let IssuedCertificate { certificate, key } = user(&authority);
+    let tls = Tls::new(&bundle, Some((&saved(&certificate), &saved(&key)))).unwrap();
+    assert_eq!(send_empty(&serve(&node, Some(&authority)).await, Some(tls)).await.unwrap(), "ok");
+}
+
+#[tokio::test]
 async fn self_signed_server_needs_exact_certificate_name_and_dates() {
     let self_signed = |name: &str, expiry_year: i32| {
         let (key, mut params) = (
