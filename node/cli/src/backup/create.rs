@@ -25,7 +25,8 @@ use super::manifest::{self, BACKUPS, Chunk, DATA, DataFile, Manifest, UNFINISHED
 use super::report::Report;
 use super::survivors::Survivors;
 use super::{
-    Create, ReadLevel, cluster_time_ms, fetch_cluster_state, interrupted, interruptible, retention,
+    Create, ReadLevel, cluster_time_ms, fetch_cluster_state, interrupted, interruptible, migrate,
+    retention,
 };
 use crate::client::Client;
 use crate::failure::{Exit, Failure};
@@ -201,15 +202,8 @@ async fn prune(
 ) -> Result<(), Failure> {
     if let Some(keep) = keep {
         let catalog = Catalog::load(destination, BACKUPS).await?;
-        catalog.warnings().for_each(|warning| report.warn(warning));
-        let unknown =
-            catalog.valid.iter().filter(|backup| backup.manifest.cluster.is_none()).count();
-        if unknown > 0 {
-            report.warn(format!(
-                "--keep skips backups that record no cluster ({unknown} here, from versions \
-                 before 0.7): remove them with `kvasir backup delete`"
-            ));
-        }
+        let warnings = catalog.warnings().chain(migrate::keep_warning(&catalog));
+        warnings.for_each(|warning| report.warn(warning));
         for name in retention::expired(&catalog.valid, created, keep as usize) {
             retention::remove(destination, BACKUPS, &name, None).await?;
             report.removed.get_or_insert_default().push(name);

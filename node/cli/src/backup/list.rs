@@ -28,7 +28,6 @@ struct Row {
     stored_bytes: u64,
     /// The selected buckets. Empty means all.
     buckets: Vec<String>,
-    /// Unknown for backups of versions before 0.7.
     cluster: Option<ClusterIdentity>,
     /// The reason why the manifest is unusable.
     #[serde(skip_serializing_if = "Option::is_none")]

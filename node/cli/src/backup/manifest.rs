@@ -40,7 +40,7 @@ pub struct Manifest {
     pub id: String,
     /// Version of the `kvasir` binary that wrote the backup.
     pub kvasir: String,
-    /// The source cluster. Versions before 0.7 did not record it.
+    /// The source cluster. Only the backups that `migrate.rs` describes have none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<ClusterIdentity>,
     /// The `--run` name, if one was given.
@@ -164,7 +164,7 @@ pub fn describe_selection(only: &[String]) -> String {
 }
 
 pub fn sha256_hex(bytes: &[u8]) -> String {
-    Sha256::digest(bytes).iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(Sha256::digest(bytes))
 }
 
 /// Formats a start time as the sortable prefix of a backup name.

@@ -12,6 +12,7 @@ mod file_age;
 mod list;
 mod lock;
 mod manifest;
+mod migrate;
 pub mod report;
 pub mod restore;
 mod retention;

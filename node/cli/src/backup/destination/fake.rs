@@ -136,6 +136,7 @@ impl FakeS3 {
         if let RequestFault::ErrorStatus(status) = fault {
             let mut response = Response::new(Full::from("<Error><Code>Told</Code></Error>"));
             *response.status_mut() = StatusCode::from_u16(status).unwrap();
+            response.headers_mut().insert("location", "/b/elsewhere".parse().unwrap());
             return Ok(response);
         }
         if fault == RequestFault::Slow {

@@ -1,4 +1,7 @@
 //! One profile of `~/.aws/config` and `~/.aws/credentials`.
+//!
+//! The files are not plain INI: indentation nests a setting under a service. `rust-ini` discards
+//! it, so the endpoint or region of another service would be taken for that of S3.
 
 use std::collections::BTreeMap;
 

@@ -12,7 +12,7 @@ use object_store::{BackoffConfig, Error, ObjectStore, ObjectStoreExt, RetryConfi
 use super::settings::{self, Environment, Settings};
 use super::transport::Connector;
 use super::{FileEntry, proxy};
-use crate::backup::manifest::BACKUPS;
+use crate::backup::migrate;
 use crate::failure::{Exit, Failure};
 
 #[derive(Clone)]
@@ -43,29 +43,14 @@ impl S3Storage {
         let backoff =
             BackoffConfig { max_backoff: Duration::from_secs(2), ..BackoffConfig::default() };
         let retry = RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: timeout };
-        let escaped = Self::from_builder(
-            builder.with_http_connector(connector).with_retry(retry),
-            default_checksum,
-            bucket,
-            prefix,
-        )?;
-        let parts: Vec<_> = prefix.split('/').filter(|part| !part.is_empty()).collect();
-        // A prefix that is not a valid object path, such as `..`, stays escaped.
-        let verbatim =
-            Path::parse(parts.join("/")).ok().filter(|verbatim| *verbatim != escaped.prefix);
-        let Some(verbatim) = verbatim.map(|prefix| Self { prefix, ..escaped.clone() }) else {
-            return Ok(escaped);
-        };
-        // Versions before 0.7 percent-encoded the prefix. Use that form if only it has backups.
-        for storage in [&verbatim, &escaped] {
-            match storage.list(BACKUPS).await {
-                Ok(files) if !files.is_empty() => return Ok(storage.clone()),
-                Err(failure) if failure.exit == Exit::Unavailable => return Err(failure),
-                // Ignore other errors, because the bucket's policy may deny one of the prefixes.
-                _ => {}
-            }
-        }
-        Ok(verbatim)
+        let builder = builder.with_http_connector(connector).with_retry(retry);
+        let storage = Self::from_builder(builder, default_checksum, bucket, prefix)?;
+        migrate::where_backups_are(storage, prefix).await
+    }
+
+    /// Returns the same bucket with another prefix, unless that is the present one.
+    pub fn with_other_prefix(&self, prefix: Path) -> Option<Self> {
+        (prefix != self.prefix).then(|| Self { prefix, ..self.clone() })
     }
 
     fn from_builder(
@@ -91,12 +76,14 @@ impl S3Storage {
         let builder = builder.with_credentials(store.credentials().clone());
         let checksummed =
             default_checksum.then(|| builder.with_checksum_algorithm(Checksum::SHA256));
+        let parts: Vec<_> = prefix.split('/').filter(|part| !part.is_empty()).collect();
         Ok(Self {
             store,
             checksummed: checksummed.map(build).transpose()?,
             rejects_checksum: Arc::default(),
             bucket: bucket.to_owned(),
-            prefix: Path::from(prefix),
+            // A prefix that is not a valid object path, such as `..`, is escaped.
+            prefix: Path::parse(parts.join("/")).unwrap_or_else(|_| Path::from(prefix)),
         })
     }
 
@@ -398,6 +385,31 @@ mod tests {
             storage.unwrap().put("f", Bytes::new()).await.unwrap();
             assert_eq!(*reached.requests.lock().unwrap(), 1, "{exempt}");
         }
+    }
+
+    #[tokio::test]
+    async fn redirects_are_not_followed() {
+        let fake = FakeS3::default();
+        fake.faults.lock().unwrap().push(RequestFault::ErrorStatus(307));
+        let refused = storage(&fake.start().await, TIMEOUT).put("f", "x".into()).await.unwrap_err();
+        assert!(refused.hint.contains("AWS_REGION"), "{refused}");
+        assert_eq!(*fake.requests.lock().unwrap(), 1);
+    }
+
+    #[tokio::test]
+    async fn token_of_the_platform_bypasses_the_proxy() {
+        let (platform, proxy) = (FakeS3::default(), FakeS3::default());
+        platform.faults.lock().unwrap().push(RequestFault::ErrorStatus(403));
+        let (url, token) = (platform.start().await, tempfile::NamedTempFile::new().unwrap());
+        let environment = Environment::new([
+            ("AWS_ENDPOINT_URL", &*url),
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", &url),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE", token.path().to_str().unwrap()),
+            ("HTTP_PROXY", &proxy.start().await),
+        ]);
+        let storage = S3Storage::open_with_env(&environment, "b", "", TIMEOUT).await.unwrap();
+        storage.list("x").await.unwrap_err();
+        assert_eq!([platform, proxy].map(|fake| *fake.requests.lock().unwrap()), [1, 0]);
     }
 
     #[tokio::test]

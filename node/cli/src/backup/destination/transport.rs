@@ -1,5 +1,10 @@
 //! The HTTP transport for S3. `object_store` builds and signs the requests, and this module sends
 //! them with the command line's own HTTP client.
+//!
+//! The `reqwest` connector of `object_store` follows redirects, has one timeout for all requests,
+//! retries an untrusted server, sends a platform's token through the proxy, and refuses a
+//! self-signed server certificate that is marked as a CA. With TLS, `reqwest` also depends on
+//! `openssl-probe`, which `tests/tidy` forbids in a node.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
