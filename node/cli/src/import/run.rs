@@ -209,7 +209,7 @@ impl ImportJob<'static> for ImportRun<'_> {
             return;
         }
         let (file, bucket) = (&self.arguments.file, self.arguments.bucket());
-        let saved = ImportState::new(file, bucket, Some(self.format.name()), position)
+        let saved = ImportState::new(file, bucket, self.format.name(), position)
             .map_err(|error| {
                 Failure::error(
                     format!("{} can no longer be read: {error}", file.display()),

@@ -24,8 +24,8 @@ pub struct ImportState {
     format: u32,
     /// The bucket given on the command line.
     pub bucket: String,
-    /// The name of the input format. Earlier versions saved `None` until they had read a line.
-    form: Option<String>,
+    /// The name of the input format.
+    form: String,
     /// Length of the input in bytes.
     length: u64,
     /// Digest of the beginning of the input.
@@ -42,7 +42,7 @@ impl ImportState {
     pub fn new(
         input: &Path,
         bucket: &str,
-        form: Option<&str>,
+        form: &str,
         position: FilePosition,
     ) -> std::io::Result<Self> {
         let mut file = File::open(input)?;
@@ -50,7 +50,7 @@ impl ImportState {
         Ok(Self {
             format: FORMAT,
             bucket: bucket.to_owned(),
-            form: form.map(str::to_owned),
+            form: form.to_owned(),
             length,
             beginning: digest(&mut file, 0, length.min(DIGEST_WINDOW))?,
             before: digest(
@@ -79,10 +79,9 @@ impl ImportState {
                 format!("it belongs to an import into bucket `{}`, not `{bucket}`", self.bucket);
             return Err(unusable(path, &reason, STATE_FLAG));
         }
-        let current =
-            Self::new(input, bucket, self.form.as_deref(), self.place).map_err(|error| {
-                unusable(path, &format!("{}: {error}", input.display()), STATE_FLAG)
-            })?;
+        let current = Self::new(input, bucket, &self.form, self.place).map_err(|error| {
+            unusable(path, &format!("{}: {error}", input.display()), STATE_FLAG)
+        })?;
         if current.with_start(&self.start) != *self {
             return Err(unusable(
                 path,
@@ -95,16 +94,12 @@ impl ImportState {
 
     /// Checks that the file was read in the same format before, so that record numbers match.
     pub fn check_format(&self, path: &Path, form: InputFormat) -> Result<(), Failure> {
-        match &self.form {
-            Some(before) if before != form.name() => {
-                let reason = format!(
-                    "the previous run read the file as {before}, this run as {}",
-                    form.name()
-                );
-                Err(unusable(path, &reason, STATE_FLAG))
-            }
-            _ => Ok(()),
+        let (before, now) = (&self.form, form.name());
+        if before == now {
+            return Ok(());
         }
+        let reason = format!("the previous run read the file as {before}, this run as {now}");
+        Err(unusable(path, &reason, STATE_FLAG))
     }
 
     pub fn save(&self, path: &Path) -> Result<(), Failure> {
@@ -132,7 +127,7 @@ mod tests {
         let path = default_path(&input);
         std::fs::write(&input, "a\t1\nb\t2\n").unwrap();
         assert_eq!(ImportState::load(&path).unwrap(), None);
-        let state = ImportState::new(&input, "default", Some("tsv"), place(1, 4)).unwrap();
+        let state = ImportState::new(&input, "default", "tsv", place(1, 4)).unwrap();
         state.save(&path).unwrap();
         let read = ImportState::load(&path).unwrap().unwrap();
         assert_eq!(read, state);
@@ -155,7 +150,7 @@ mod tests {
         let (input, other) = (dir.path().join("words"), dir.path().join("precious"));
         let path = default_path(&input);
         std::fs::write(&input, "a\t1\n").unwrap();
-        let state = ImportState::new(&input, "b", None, FilePosition::default()).unwrap();
+        let state = ImportState::new(&input, "b", "tsv", FilePosition::default()).unwrap();
         state.save(&other).unwrap();
         let before = std::fs::read(&other).unwrap();
         std::os::unix::fs::symlink(&other, &path).unwrap();
@@ -178,7 +173,7 @@ mod tests {
         }
         let input = dir.path().join("words");
         std::fs::write(&input, "").unwrap();
-        let mut state = ImportState::new(&input, "b", None, FilePosition::default()).unwrap();
+        let mut state = ImportState::new(&input, "b", "tsv", FilePosition::default()).unwrap();
         state.format = 2;
         state.save(&path).unwrap();
         assert!(ImportState::load(&path).unwrap_err().message.contains("format 2"));

@@ -178,6 +178,26 @@ fn import_reports_rejected_line_and_resumes_there() {
 }
 
 #[test]
+fn state_file_of_0_9_resumes_after_the_same_record() {
+    // The title, the header, a record of two lines and a blank line count as four records.
+    let text = "Fruit\r\nkey,value\r\na,\"1\n2\"\r\n\r\nb,2\r\nc,3\r\n";
+    let state = r#"{"format": 1, "bucket": "default", "form": "csv", "length": 39,
+        "beginning": "c6d31513d1129c8508020d0eaf1de5b6d82e8ab7cfef72fe336ac6ca52288485",
+        "before": "5508dbdad39c360774ebde10bb3aea14d97a25b494a5f68106ceee1dff629724",
+        "place": {"lines": 4, "bytes": 29, "pairs": 1}}"#;
+    run(async {
+        let (dir, server) = (tempfile::tempdir().unwrap(), Rc::new(FakeServer::default()));
+        let (file, url) = (dir.path().join("fruit"), server.clone().serve().await);
+        std::fs::write(&file, text).unwrap();
+        std::fs::write(state::default_path(&file), state.replace("\"csv\"", "null")).unwrap();
+        assert!(start(&file, &url, &[]).await.unwrap_err().hint.contains("--restart"));
+        std::fs::write(state::default_path(&file), state).unwrap();
+        assert_eq!(start(&file, &url, &[]).await, Ok(Exit::Ok));
+        assert_eq!(Vec::from_iter(server.stored.take().into_values()), ["2", "3"]);
+    });
+}
+
+#[test]
 fn import_skips_only_values_that_have_expired_by_the_cluster_time() {
     // This machine's clock is far ahead of the first cluster, and far behind the second.
     for time_ms in [1_000_000_000_000, 9_000_000_000_000] {
