@@ -1,9 +1,9 @@
 //! Parses the URL of a Redis source. Errors never quote the URL, which may contain a password.
 
 use std::fmt;
-use std::net::Ipv6Addr;
 
 use percent_encoding::percent_decode_str;
+use url::Url;
 
 use crate::failure::Failure;
 
@@ -26,42 +26,37 @@ pub struct RedisAddress {
 fn invalid(reason: &str) -> Failure {
     Failure::usage(
         format!("the source URL is invalid: {reason}"),
-        "write redis://[USER[:PASSWORD]@]HOST[:PORT][/DB], or rediss:// for TLS",
+        "write redis://[USER[:PASSWORD]@]HOST[:PORT][/DB], or rediss:// for TLS; put an IPv6 \
+         address in brackets, and / ? # in a password as %2F %3F %23",
     )
 }
 
 impl RedisAddress {
     /// Parses a URL. `password` is the fallback from the environment.
-    pub fn parse(url: &str, password: Option<Vec<u8>>) -> Result<Self, Failure> {
-        let (scheme, rest) = url.trim().split_once("://").unwrap_or_default();
-        let tls = match scheme.to_ascii_lowercase().as_str() {
+    pub fn parse(text: &str, password: Option<Vec<u8>>) -> Result<Self, Failure> {
+        let url = Url::parse(text).map_err(|error| invalid(&error.to_string()))?;
+        let tls = match url.scheme() {
             "redis" | "valkey" => false,
             "rediss" | "valkeys" => true,
             _ => return Err(invalid("its scheme is not supported")),
         };
-        if rest.contains("?password=") || rest.contains("&password=") {
-            return Err(invalid("the password belongs before the host"));
+        let host = url.host_str().ok_or_else(|| invalid("it has no host"))?.to_ascii_lowercase();
+        let port = url.port().unwrap_or(DEFAULT_PORT);
+        if port == 0 {
+            return Err(invalid("invalid port number"));
         }
-        // Split at the last `@` first, because pasted passwords often have an unescaped `/` or `@`.
-        let (login, rest) = rest.rsplit_once('@').unwrap_or(("", rest));
-        let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
-        let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
-        let (host, port) = host_and_port(authority)?;
-        let database = match (path.trim_end_matches('/'), query.strip_prefix("db=")) {
-            (number, None) if query.is_empty() => number,
-            ("", Some(number)) => number,
+        let database = match (url.path().trim_matches('/'), url.query(), url.fragment()) {
+            ("", None, None) => "0",
+            (number, None, None) => number,
+            ("", Some(query), None) if query.starts_with("db=") => &query[3..],
             _ => return Err(invalid("it takes no parameters; see the --source options")),
         };
-        let database = match database {
-            "" => 0,
-            number => number.parse().map_err(|_| invalid("the database is not a number"))?,
-        };
+        let database = database.parse().map_err(|_| invalid("the database is not a number"))?;
         let decoded = |text: &str| (!text.is_empty()).then(|| percent_decode_str(text).collect());
-        let (user, password) = match login.split_once(':') {
-            Some((user, url_password)) => (decoded(user), decoded(url_password).or(password)),
-            None if password.is_some() => (decoded(login), password),
+        let (user, password) = match url.password().and_then(decoded).or(password) {
             // A login without a colon is a password, as in redis-cli.
-            None => (None, decoded(login)),
+            None if !text.contains(":@") => (None, decoded(url.username())),
+            password => (decoded(url.username()), password),
         };
         Ok(Self { tls, host, port, database, user, password })
     }
@@ -85,24 +80,6 @@ impl fmt::Display for RedisAddress {
     }
 }
 
-fn host_and_port(authority: &str) -> Result<(String, u16), Failure> {
-    let (host, port) = match authority.rsplit_once(':') {
-        Some(parts) if !authority.ends_with(']') => parts,
-        _ => (authority, ""),
-    };
-    let is_valid = match host.strip_prefix('[').and_then(|host| host.strip_suffix(']')) {
-        Some(inside) => inside.parse::<Ipv6Addr>().is_ok(),
-        None => host.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte)),
-    };
-    if host.is_empty() || !is_valid {
-        return Err(invalid("it has no valid host; an IPv6 address goes in brackets"));
-    }
-    let port =
-        if port.is_empty() { Some(DEFAULT_PORT) } else { port.parse().ok().filter(|p| *p > 0) };
-    let port = port.ok_or_else(|| invalid("the port is not a number from 1 to 65535"))?;
-    Ok((host.to_ascii_lowercase(), port))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -115,7 +92,7 @@ mod tests {
             ("valkey://[::1]?db=2", None, "redis://[::1]:6379/2", "", ""),
             ("redis://:pw@[fe80::1]:7/", Some("other"), "redis://[fe80::1]:7/0", "", "pw"),
             ("redis://a%40b:p%3A%25w@h", None, "redis://h:6379/0", "a@b", "p:%w"),
-            ("redis://me:a/b+c@d#?=:%@h/1", None, "redis://h:6379/1", "me", "a/b+c@d#?=:%"),
+            ("redis://me:a%2Fb+c@d%23%3F=:%@h/1", None, "redis://h:6379/1", "me", "a/b+c@d#?=:%"),
             ("redis://pw@h", None, "redis://h:6379/0", "", "pw"),
             ("redis://me@h", Some("p%41"), "redis://h:6379/0", "me", "p%41"),
             ("redis://me:@h", None, "redis://h:6379/0", "me", ""),
@@ -131,14 +108,18 @@ mod tests {
     fn redis_url_errors_never_include_the_url() {
         for (url, reason) in [
             ("redis+sentinel://:secret@h", "scheme"),
-            ("redis:/:secret@h", "scheme"),
-            ("redis://:secret@", "host"),
+            ("redis:/:secret@h", "no host"),
+            ("redis://:secret@", "empty host"),
             ("redis://:secret@::1", "brackets"),
-            ("redis://me:secret", "port"),
-            ("redis://h:0", "port"),
+            ("redis://me:secret", "invalid port"),
+            ("redis://h:0", "invalid port"),
             ("redis://h/secret", "database"),
             ("redis://h/1?db=2", "parameters"),
-            ("redis://h?password=a@secret", "before the host"),
+            ("redis://h?password=a@secret", "parameters"),
+            ("redis://me:a/secret@h", "%2F"),
+            ("redis://secret:1/2@h", "%2F"),
+            ("redis://secret:1?db=2@h", "%3F"),
+            ("redis://secret:1#2@h", "%23"),
         ] {
             let failure = RedisAddress::parse(url, None).err().unwrap().to_string();
             assert!(failure.contains(reason) && !failure.contains("secret"), "{url}: {failure}");
