@@ -1,6 +1,7 @@
 //! The validation pass: parses every record of a file before the first one is stored.
 
 use std::hash::{BuildHasher, RandomState};
+use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -9,9 +10,9 @@ use encoding_rs::UTF_8;
 use super::duplicates::{DuplicateKeys, DuplicateSearch};
 use super::input::{Input, TextEncoding};
 use super::layout::{InputFormat, Layout, ReadOptions, SAMPLE_BYTES};
-use super::source::{ParseOptions, RecordReader, SourceError};
-use super::table::line_end;
-use super::{Import, Siblings};
+use super::source::RecordReader;
+use super::text::{ParseOptions, SourceError, line_end};
+use super::{Import, Siblings, unsupported};
 use crate::failure::Failure;
 use crate::output;
 
@@ -32,34 +33,36 @@ pub struct CheckedInput {
 pub fn check(arguments: &Import) -> Result<CheckedInput, Failure> {
     let Import { file, format, separator, columns, encoding, .. } = arguments;
     let input = Input::open(file, *encoding)?;
-    let unreadable = |error: std::io::Error| {
+    let mut sample = Vec::new();
+    input.text().take(SAMPLE_BYTES as u64).read_to_end(&mut sample).map_err(|error| {
         let hint = "check the file and its disk, then run the same command again";
         Failure::error(format!("{} cannot be read: {error}", file.display()), hint)
+    })?;
+    let is_literal = *format == Some(InputFormat::Tsv);
+    let encoding = match input.text_encoding() {
+        // With `--format tsv` and no `--encoding`, the bytes need not be UTF-8.
+        TextEncoding::Encoded(found) if found == UTF_8 && is_literal && encoding.is_none() => {
+            TextEncoding::Bytes
+        }
+        found => found,
     };
-    let mut sample = Vec::new();
-    let text = input.text().map_err(unreadable)?;
-    std::io::Read::read_to_end(&mut std::io::Read::take(text, SAMPLE_BYTES as u64), &mut sample)
-        .map_err(unreadable)?;
+    // Zero bytes are valid UTF-8, so UTF-16 without a byte order mark would pass as such.
+    let mut start = sample.iter().take(unsupported::START_BYTES as usize);
+    if encoding != TextEncoding::Bytes && start.any(|byte| *byte == 0) {
+        return Err(unsupported::refusal(file));
+    }
     let is_complete = sample.len() < SAMPLE_BYTES;
     let options = ReadOptions { format: *format, separator: *separator, columns: columns.clone() };
     let layout = Layout::detect(&sample, is_complete, &options).map_err(|error| {
         Failure::error(format!("{}: {}", file.display(), error.message), error.hint)
     })?;
     eprintln!("{}: {}{layout}", file.display(), input.describe());
-    // With an explicit `--format tsv` and no `--encoding`, the bytes need not be UTF-8.
-    let allow_raw_bytes = *format == Some(InputFormat::Tsv) && encoding.is_none();
-    let parse_options = ParseOptions {
-        line_end: line_end(&sample),
-        require_utf8: input.text_encoding() == TextEncoding::Encoded(UTF_8) && !allow_raw_bytes,
-        reject_quoted: format.is_none(),
-    };
-    let source = || {
-        input.text().map(|text| RecordReader::new(text, &layout, parse_options)).map_err(unreadable)
-    };
+    let parse_options = ParseOptions { line_end: line_end(&sample), encoding, is_literal };
+    let source = || RecordReader::new(input.text(), &layout, parse_options);
     let mut search = DuplicateSearch::new(RandomState::new().hash_one(&sample));
     let (started, mut last_report, mut bytes) = (Instant::now(), Duration::ZERO, 0);
     loop {
-        let mut records = source()?;
+        let mut records = source();
         while let Some(line) = records.next().map_err(|error| to_failure(file, &error, &layout))? {
             bytes = line.end;
             if let Some(pair) = &line.pair {
@@ -82,7 +85,7 @@ pub fn check(arguments: &Import) -> Result<CheckedInput, Failure> {
         }
     }
     Ok(CheckedInput {
-        source: source()?,
+        source: source(),
         format: layout.format(),
         duplicates: search.finish(),
         bytes,
@@ -91,9 +94,9 @@ pub fn check(arguments: &Import) -> Result<CheckedInput, Failure> {
 
 fn to_failure(file: &Path, error: &SourceError, layout: &Layout) -> Failure {
     let hint = match error {
-        SourceError::InvalidUtf8 { .. } => {
-            "specify the encoding, such as --encoding windows-1252, or keep the raw bytes with \
-             --encoding bytes"
+        SourceError::InvalidText { .. } => {
+            "specify the encoding, such as --encoding windows-1252, save the file as UTF-8, or \
+             keep the raw bytes with --encoding bytes"
         }
         SourceError::AmbiguousQuotes { .. } => {
             "use --format csv to remove the quotes, or --format tsv to keep them"

@@ -1,125 +1,92 @@
 //! CSV parsing (RFC 4180): a quoted cell may contain separators, line breaks and doubled quotes.
 //!
-//! Stricter than most parsers: text after a closing quote is rejected instead of appended to the
-//! cell, because it indicates that the quoting or separator was detected wrongly.
+//! The `csv` crate is not used, because it accepts all quoting: a quote that is never closed takes
+//! the following records into its cell, without a bound, and `"a" b` loses its quotes. Both are
+//! errors here. It also drops blank lines, which the position in a state file counts.
 
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
+use std::io::BufRead;
+
+use super::text::{Lines, RECORD_MAX_BYTES, SourceError};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cell {
     /// The cell's text, without quotes.
     pub text: Vec<u8>,
     pub quoted: bool,
-    /// Whether the cell contained a doubled quote.
-    pub has_escaped_quote: bool,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("unexpected text after the closing quote of a cell")]
-pub struct AfterQuote;
+impl Cell {
+    pub fn is_blank(&self) -> bool {
+        !self.quoted && self.text.trim_ascii().is_empty()
+    }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum CellState {
-    /// Only this many leading spaces have been read.
-    Start(usize),
-    Plain,
-    Quoted,
-    /// After a quote inside a quoted cell: either the closing quote or the first of a doubled one.
-    Quote,
-    /// Spaces after the closing quote.
-    Closed,
+    /// Whether the cell is quoted, and a spreadsheet would have to quote it between tabs.
+    pub fn has_needed_quotes(&self) -> bool {
+        self.quoted && self.text.iter().any(|byte| matches!(byte, b'"' | b'\t' | b'\r' | b'\n'))
+    }
 }
 
-/// Parses a record incrementally, one line at a time.
-#[derive(Debug, Clone)]
-pub struct RecordParser {
+/// Reads the record that begins on the current line. Spaces around a quoted cell are dropped.
+pub fn read_record(
+    lines: &mut Lines<impl BufRead>,
     separator: u8,
-    /// Whether one space after a separator is part of the separator.
-    skips_space: bool,
-    state: CellState,
-    cells: Vec<Cell>,
-    cell: Cell,
-}
-
-impl RecordParser {
-    pub fn new(separator: u8, skips_space: bool) -> Self {
-        let (state, cells, cell) = (CellState::Start(0), Vec::new(), Cell::default());
-        Self { separator, skips_space, state, cells, cell }
-    }
-
-    /// Consumes a line, including its line ending. Returns true if it completes the record. After
-    /// an error the record is unusable.
-    pub fn push_line(&mut self, line: &[u8]) -> Result<bool, AfterQuote> {
-        let text = line.strip_suffix(b"\n").unwrap_or(line);
-        let text = text.strip_suffix(b"\r").unwrap_or(text);
-        for &byte in text {
-            self.state = self.next_state(byte)?;
+) -> Result<Vec<Cell>, SourceError> {
+    let (mut cells, mut at, limit) = (Vec::new(), 0, lines.bytes + RECORD_MAX_BYTES as u64);
+    loop {
+        let mut rest = &lines.text()[at..];
+        let indent = rest.iter().take_while(|byte| **byte == b' ' && separator != b' ').count();
+        let mut cell = Cell { text: Vec::new(), quoted: rest.get(indent) == Some(&b'"') };
+        if cell.quoted {
+            at = read_quoted(lines, at + indent + 1, limit, &mut cell.text)?;
+            rest = &lines.text()[at..];
         }
-        if self.state == CellState::Quoted {
-            self.cell.text.extend_from_slice(&line[text.len()..]);
-            return Ok(false);
+        let length = rest.iter().position(|byte| *byte == separator).unwrap_or(rest.len());
+        if !cell.quoted {
+            cell.text = rest[..length].to_vec();
+        } else if rest[..length].iter().any(|byte| *byte != b' ') {
+            let reason = "unexpected text after the closing quote of a cell".into();
+            return Err(SourceError::Malformed { line: lines.number, reason });
         }
-        self.end_cell();
-        Ok(true)
-    }
-
-    /// Takes the cells of a complete record, and resets the parser for the next one.
-    pub fn cells(&mut self) -> Vec<Cell> {
-        std::mem::take(&mut self.cells)
-    }
-
-    /// Returns the size of the cell text read so far.
-    pub fn byte_len(&self) -> usize {
-        self.cells.iter().map(|cell| cell.text.len()).sum::<usize>() + self.cell.text.len()
-    }
-
-    fn next_state(&mut self, byte: u8) -> Result<CellState, AfterQuote> {
-        let text = &mut self.cell.text;
-        Ok(match self.state {
-            CellState::Quoted if byte == b'"' => CellState::Quote,
-            CellState::Quoted => {
-                text.push(byte);
-                CellState::Quoted
-            }
-            CellState::Quote if byte == b'"' => {
-                text.push(byte);
-                self.cell.has_escaped_quote = true;
-                CellState::Quoted
-            }
-            _ if byte == self.separator => {
-                self.end_cell();
-                CellState::Start(0)
-            }
-            CellState::Start(spaces) if byte == b' ' => CellState::Start(spaces + 1),
-            CellState::Start(_) if byte == b'"' => {
-                self.cell.quoted = true;
-                CellState::Quoted
-            }
-            CellState::Quote | CellState::Closed if byte == b' ' => CellState::Closed,
-            CellState::Quote | CellState::Closed => return Err(AfterQuote),
-            CellState::Start(spaces) => {
-                let spaces = spaces.saturating_sub(usize::from(self.skips_space));
-                text.resize(spaces, b' ');
-                text.push(byte);
-                CellState::Plain
-            }
-            CellState::Plain => {
-                text.push(byte);
-                CellState::Plain
-            }
-        })
-    }
-
-    fn end_cell(&mut self) {
-        if let CellState::Start(spaces) = self.state {
-            self.cell.text.resize(spaces.saturating_sub(usize::from(self.skips_space)), b' ');
+        cells.push(cell);
+        if length == rest.len() {
+            return Ok(cells);
         }
-        self.cells.push(std::mem::take(&mut self.cell));
-        self.state = CellState::Start(0);
+        at += length + 1;
     }
 }
 
-/// Returns whether all cells are unquoted and contain only whitespace.
-pub fn is_blank(cells: &[Cell]) -> bool {
-    cells.iter().all(|cell| !cell.quoted && cell.text.iter().all(u8::is_ascii_whitespace))
+/// Reads a quoted cell from `at` in the current line, but not beyond `limit` in the file. Returns
+/// the position after the closing quote, in the line that is then current.
+fn read_quoted(
+    lines: &mut Lines<impl BufRead>,
+    mut at: usize,
+    limit: u64,
+    text: &mut Vec<u8>,
+) -> Result<usize, SourceError> {
+    let line = lines.number;
+    loop {
+        let rest = &lines.line[at..];
+        let length = rest.iter().position(|byte| *byte == b'"').unwrap_or(rest.len());
+        text.extend_from_slice(&rest[..length]);
+        match rest[length..] {
+            [b'"', b'"', ..] => {
+                text.push(b'"');
+                at += length + 2;
+            }
+            [_, ..] => return Ok(at + length + 1),
+            [] => {
+                if lines.next()?.is_none() || lines.bytes > limit {
+                    break;
+                }
+                at = 0;
+            }
+        }
+    }
+    let reason = match lines.bytes > limit {
+        true => format!("a cell that begins here has more than {RECORD_MAX_BYTES} bytes"),
+        false => "a quoted cell that begins here is never closed".into(),
+    };
+    Err(SourceError::Malformed { line, reason })
 }
 
 #[cfg(test)]
@@ -127,26 +94,35 @@ mod tests {
     use super::*;
     use proptest::prelude::*;
 
-    fn cells(separator: u8, skips_space: bool, lines: &[&str]) -> Result<Vec<String>, AfterQuote> {
-        let mut record = RecordParser::new(separator, skips_space);
-        for (number, line) in lines.iter().enumerate() {
-            assert_eq!(record.push_line(line.as_bytes())?, number + 1 == lines.len(), "{line}");
-        }
-        let text = |cell: Cell| String::from_utf8(cell.text).unwrap();
-        Ok(record.cells().into_iter().map(text).collect())
+    /// Parses a text of one record.
+    fn cells(separator: u8, text: &str) -> Result<Vec<String>, String> {
+        let mut lines = Lines::unchecked(text.as_bytes());
+        lines.next().unwrap();
+        let cells = read_record(&mut lines, separator).map_err(|error| error.to_string())?;
+        assert_eq!(lines.next().unwrap(), None, "{text}");
+        Ok(cells.into_iter().map(|cell| String::from_utf8(cell.text).unwrap()).collect())
     }
 
     #[test]
     fn csv_parses_spreadsheet_quoting_and_spacing() {
-        let comma = |lines: &[&str]| cells(b',', false, lines).unwrap();
-        assert_eq!(comma(&["a,b\r\n"]), ["a", "b"]);
-        assert_eq!(comma(&["a,"]), ["a", ""]);
-        assert_eq!(comma(&["\"a,b\",\"say \"\"hi\"\"\"\n"]), ["a,b", "say \"hi\""]);
-        assert_eq!(comma(&["a,\"one\r\n", "\n", "two\"\r\n"]), ["a", "one\r\n\ntwo"]);
-        assert_eq!(comma(&["a, \"b,c\" \n"]), ["a", "b,c"]);
-        assert_eq!(comma(&["a b, c 5\" pipe\n"]), ["a b", " c 5\" pipe"]);
-        assert_eq!(cells(b';', true, &["a; b;  c; \n"]).unwrap(), ["a", "b", " c", ""]);
-        assert_eq!(cells(b',', false, &["\"a\"b,c\n"]), Err(AfterQuote));
+        let comma = |text| cells(b',', text).unwrap();
+        assert_eq!(comma("a,b\r\n"), ["a", "b"]);
+        assert_eq!(comma("a,"), ["a", ""]);
+        assert_eq!(comma("\"a,b\",\"say \"\"hi\"\"\"\n"), ["a,b", "say \"hi\""]);
+        assert_eq!(comma("a,\"one\r\n\ntwo\"\r\n"), ["a", "one\r\n\ntwo"]);
+        assert_eq!(comma("a, \"b,c\" \n"), ["a", "b,c"]);
+        assert_eq!(comma("a b, c 5\" pipe\n"), ["a b", " c 5\" pipe"]);
+        assert_eq!(cells(b' ', "a  \"b c\"\n").unwrap(), ["a", "", "b c"]);
+        assert!(cells(b',', "\"a\"b,c\n").unwrap_err().contains("after the closing quote"));
+    }
+
+    #[test]
+    fn quoted_cell_is_not_read_beyond_its_limit() {
+        let (mut lines, mut text) = (Lines::unchecked(b"\"a\nb\nc\nd\"\n"), Vec::new());
+        lines.next().unwrap();
+        let error = read_quoted(&mut lines, 1, 5, &mut text).unwrap_err().to_string();
+        assert!(error.starts_with("line 1: a cell that begins here has more than"), "{error}");
+        assert_eq!(text, b"a\nb\n");
     }
 
     proptest! {
@@ -157,8 +133,7 @@ mod tests {
             let quoted: Vec<String> =
                 texts.iter().map(|text| format!("\"{}\"", text.replace('"', "\"\""))).collect();
             let line = quoted.join(&char::from(separator).to_string()) + "\n";
-            let lines: Vec<&str> = line.split_inclusive('\n').collect();
-            prop_assert_eq!(cells(separator, false, &lines).unwrap(), texts);
+            prop_assert_eq!(cells(separator, &line).unwrap(), texts);
         }
     }
 }

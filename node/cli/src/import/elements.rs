@@ -2,7 +2,8 @@
 //! object, or a stream of top-level values.
 //!
 //! Only value boundaries are found here, from brackets and quotes. The caller parses and validates
-//! each value.
+//! each value. The visitors of `serde_json` could walk the container too, but they neither bound
+//! one value nor tell its line and offset, which errors and the state file need.
 
 use std::io::{self, BufRead};
 

@@ -96,8 +96,7 @@ impl Layout {
             (None, Some(b'{')) if matches!(second, Some(b'"' | b'\'' | b'}')) => {
                 Ok(detect_objects(trimmed, is_complete, options))
             }
-            _ => table::detect_layout(text, is_complete, options)
-                .map_err(|error| check_line_before_json(text).unwrap_or(error)),
+            _ => table::detect_layout(text, is_complete, options),
         }
     }
 
@@ -109,20 +108,6 @@ impl Layout {
             Self::Elements(..) => InputFormat::Json,
         }
     }
-}
-
-/// Returns an error if JSON follows a non-JSON first line, such as a comment or code fence.
-fn check_line_before_json(text: &[u8]) -> Option<DetectionError> {
-    let mut lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
-    let first = lines.find(|line| !line.is_empty())?;
-    let second = lines.find(|line| !line.is_empty())?;
-    matches!(second, [b'{', b'"', ..] | [b'{' | b'[']).then(|| DetectionError {
-        message: format!(
-            "its first line, {}, is not JSON, but the next one is",
-            String::from_utf8_lossy(first)
-        ),
-        hint: "remove that line and any matching line at the end".into(),
-    })
 }
 
 /// Distinguishes NDJSON, multi-line objects, and a single object that maps keys to values.
@@ -229,7 +214,8 @@ mod tests {
             ["```json\n{\n  \"a\": 1\n}\n```\n", "\n// of today\n{\"key\":\"a\",\"value\":\"b\"}\n"]
         {
             let error = Layout::detect(text.as_bytes(), true, &ReadOptions::default()).unwrap_err();
-            assert!(error.message.contains("is not JSON, but the next one is"), "{error:?}");
+            assert!(error.message.contains(text.trim().lines().next().unwrap()), "{error:?}");
+            assert!(error.message.contains("is not JSON"), "{error:?}");
         }
     }
 

@@ -26,6 +26,7 @@ mod source;
 mod start;
 mod state;
 mod table;
+mod text;
 mod unsupported;
 
 use std::path::PathBuf;

@@ -16,9 +16,10 @@ use super::layout::InputFormat;
 use super::prefix::{AckedPrefix, FilePosition};
 use super::report::ImportReport;
 use super::send::{Sender, StoredPair, WINDOW_BYTES};
-use super::source::{RecordReader, SourceError, memory_size};
+use super::source::{RecordReader, memory_size};
 use super::start::{ImportStart, cluster_state};
 use super::state::ImportState;
+use super::text::SourceError;
 use crate::failure::{Exit, Failure};
 use crate::output;
 

@@ -277,10 +277,16 @@ fn import_reads_common_encodings_and_gzip() {
             let expected = ("/v1/kv/default/caf%C3%A9".to_owned(), "1".to_owned());
             assert_eq!(stored.into_iter().collect::<Vec<_>>(), [expected], "{number}");
         }
-        let refused: [(Vec<u8>, &str, &str); 4] = [
+        let refused: [(Vec<u8>, &str, &str); 6] = [
             (latin, "line 2: invalid UTF-8 byte 0xe9", "--encoding"),
-            (utf16(plain, u16::to_le_bytes, b""), "looks like UTF-16LE", "--encoding UTF-16LE"),
-            (b"PK\x03\x04....".to_vec(), "a spreadsheet (xlsx, ods)", "save the sheet as CSV"),
+            (utf16(plain, u16::to_le_bytes, b""), "is not CSV, TSV or JSON", "--encoding utf-16le"),
+            (utf16("a\t1\n", u16::to_be_bytes, b""), "is not CSV, TSV or JSON", "utf-16be"),
+            (
+                b"\xff\xfea\0,\0\n\0b\0,\0\0\xd8\n\0".to_vec(),
+                "line 2: invalid UTF-16LE",
+                "--encoding",
+            ),
+            (b"PK\x03\x04....".to_vec(), "is not CSV, TSV or JSON", "save a spreadsheet as CSV"),
             (gzip(plain.as_bytes())[..20].to_vec(), "cannot be read", "check the file"),
         ];
         for (bytes, message, hint) in refused {
@@ -290,6 +296,19 @@ fn import_reads_common_encodings_and_gzip() {
             let failure = start(&file, &url, &[]).await.unwrap_err();
             assert!(failure.message.contains(message) && failure.hint.contains(hint), "{failure}");
             assert_eq!(server.requests.get(), 0);
+        }
+    });
+}
+
+#[test]
+fn raw_bytes_may_contain_zeros() {
+    run(async {
+        let (dir, server) = (tempfile::tempdir().unwrap(), Rc::new(FakeServer::default()));
+        let (file, url) = (dir.path().join("file"), server.clone().serve().await);
+        std::fs::write(&file, b"\xff\t1\0\n").unwrap();
+        for options in [["--format", "tsv"], ["--encoding", "bytes"]] {
+            assert_eq!(start(&file, &url, &options).await, Ok(Exit::Ok));
+            assert_eq!(server.stored.take()["/v1/kv/default/%FF"], "1\0");
         }
     });
 }
@@ -353,22 +372,23 @@ fn files_of_redis_are_refused_with_any_options() {
         b"REDIS0010\xfa\tredis-ver\x067.0.15\xfa\nredis-bits\xc0@\xfe\0\0\tsession:1\x01a\xff";
     let mut tar = tar::Builder::new(Vec::new());
     tar.append_data(&mut tar::Header::new_gnu(), "dump.rdb", &b""[..]).unwrap();
-    let files: [(&[u8], &str, &str); 8] = [
-        (rdb, "an RDB file", "--dbfilename"),
-        (b"REDIS0003\xfe\0\0\tsession:1\x01a\xff", "an RDB file", "--dbfilename"),
-        (b"VALKEY080\xfa\nvalkey-ver\x059.0.0", "an RDB file", "--dbfilename"),
-        (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "an AOF file", "--appendonly"),
-        (b"#TS:1700000000\r\n*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "an AOF file", "--appendonly"),
-        (b"file appendonly.aof.1.base.rdb seq 1 type b\n", "an AOF file", "--appendonly"),
-        (b"\x28\xb5\x2f\xfd\0\tREDIS0010", "compressed with zstd", "unpack it"),
-        (&tar.into_inner().unwrap(), "a tar archive", "unpack it"),
+    let files: [(&[u8], &str); 8] = [
+        (rdb, "RDB"),
+        (b"REDIS0003\xfe\0\0\tsession:1\x01a\xff", "RDB"),
+        (b"VALKEY080\xfa\nvalkey-ver\x059.0.0", "RDB"),
+        (b"*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "AOF"),
+        (b"#TS:1700000000\r\n*2\r\n$6\r\nSELECT\r\n$1\r\n0\r\n", "AOF"),
+        (b"file appendonly.aof.1.base.rdb seq 1 type b\n", "AOF"),
+        (b"\x28\xb5\x2f\xfd\0\tREDIS0010", "unpack"),
+        (&tar.into_inner().unwrap(), "unpack"),
     ];
     let options: [&[&str]; 4] =
         [&[], &["--encoding", "bytes"], &["--format", "tsv"], &["--encoding", "windows-1252"]];
     run(async {
         let (dir, server) = (tempfile::tempdir().unwrap(), Rc::new(FakeServer::default()));
         let (file, url) = (dir.path().join("file"), server.clone().serve().await);
-        for (bytes, message, hint) in files {
+        let message = "is not CSV, TSV or JSON text";
+        for (bytes, hint) in files {
             for (bytes, options) in
                 options.iter().flat_map(|o| [(bytes.to_vec(), o), (gzip(bytes), o)])
             {
