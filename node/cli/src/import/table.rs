@@ -142,7 +142,7 @@ pub fn detect_layout(
         || options.separator.is_some()
         // A spreadsheet wrote a header that has quotes or empty cells.
         || header.is_some_and(|cells| cells[0].quoted || cells.len() > table.width)
-        || uses_csv_quoting(&rows);
+        || looks_like_csv(&rows);
     let shape = (table.separator, table.key_column, table.value_column, table.width);
     let is_plain = shape == (b'\t', 0, 1, 2) && (is_tsv || !is_csv);
     if header.is_none() && !is_numbered && !is_tsv {
@@ -268,10 +268,12 @@ fn choose_separator(text: &[u8], candidates: &[u8]) -> Result<u8, DetectionError
     }
 }
 
-/// Whether the quotes in tab-separated records are CSV quoting rather than data.
-fn uses_csv_quoting(rows: &[&[Cell]]) -> bool {
-    let all_keys_quoted = !rows.is_empty() && rows.iter().all(|cells| cells[0].quoted);
-    all_keys_quoted || rows.iter().copied().flatten().any(Cell::has_needed_quotes)
+/// Whether tab-separated records have the quoting or the empty last column of a spreadsheet.
+fn looks_like_csv(rows: &[&[Cell]]) -> bool {
+    let all = |test: fn(&&[Cell]) -> bool| !rows.is_empty() && rows.iter().all(test);
+    all(|cells| cells[0].quoted)
+        || all(|cells| cells.len() > 2 && filled(cells) <= 2)
+        || rows.iter().copied().flatten().any(Cell::has_needed_quotes)
 }
 
 /// Whether a space follows each separator.
@@ -281,8 +283,9 @@ fn is_spaced<'a>(rows: impl Iterator<Item = &'a [Cell]>) -> bool {
     cells.len() > 1 && cells.iter().all(|cell| cell.text.starts_with(b" "))
 }
 
-/// Fails if the first record of a table without a known header is more than a key and a value, or
-/// may be a header: it consists of common column names, or only its value is not a number.
+/// Fails if the first record of a table without a known header has more than a key and a value, or
+/// may be a title or a header. A header has common column names, or the only value that is not a
+/// number.
 fn check_first_record(rows: &[&[Cell]], is_plain_tsv: bool) -> Result<(), DetectionError> {
     let [first, rest @ ..] = rows else { return Ok(()) };
     let width = filled(first);
@@ -290,6 +293,13 @@ fn check_first_record(rows: &[&[Cell]], is_plain_tsv: bool) -> Result<(), Detect
         return refuse(
             format!("it has {width} columns and no header that names `key` and `value`"),
             "select the key and value columns by number or name: --columns 1,2",
+        );
+    }
+    let data = if is_plain_tsv { "--format tsv" } else { "--columns 1,2" };
+    if width == 1 && rest.iter().any(|cells| filled(cells) > 1) {
+        return refuse(
+            format!("its first line, {}, has no value", String::from_iter(names(first))),
+            &format!("remove it if it is a title, or use {data} if it is data"),
         );
     }
     let is_common =
@@ -300,7 +310,6 @@ fn check_first_record(rows: &[&[Cell]], is_plain_tsv: bool) -> Result<(), Detect
     let is_odd = rest.len() > 1 && !has_number(first) && rest.iter().all(has_number);
     if width > 1 && (is_odd || names(first).all(is_common)) {
         let first = Vec::from_iter(names(first).take(2)).join(",");
-        let data = if is_plain_tsv { "--format tsv" } else { "--columns 1,2" };
         return refuse(
             format!("its first line, {first}, could be a header or data"),
             &format!("use --columns {first} if it is a header, {data} if it is data"),
@@ -347,6 +356,8 @@ mod tests {
             ("apple\t\"a\ttab\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
             ("key\tvalue\t\napple\t1\t\n", "CSV, tab, 2 columns, header: key,value"),
             ("\"key\"\t\"value\"\n1\t\"a\"\n", "CSV, tab, 2 columns, header: key,value"),
+            ("apple\t1\t\npear\t2\t\n", "CSV, tab, 2 columns, no header"),
+            ("apple\t\npear\t\n", tsv),
             ("Fruit\n\nKey , Value\napple, 1\n", "CSV, `,`, 2 columns, header: Key,Value"),
             (
                 "key;note;value\na;b;c\n",
@@ -364,6 +375,8 @@ mod tests {
             ("apple;1,50\npear;2,30\n", "could be `;` or `,`", "--separator ';'"),
             ("Fruit\napple,1\npear,2\n", "its first line, Fruit,", "if it is a title"),
             ("name\tprice\napple\t1\n", "could be a header or data", "--format tsv"),
+            ("Fruit,\napple,red\n", "its first line, Fruit, has no value", "--columns 1,2"),
+            ("Fruit\t\napple\tred\n", "its first line, Fruit, has no value", "--format tsv"),
             ("a,b,c\nd,e,f\n", "has 3 columns", "--columns 1,2"),
             ("name,price\napple,1\n", "could be a header or data", "--columns name,price"),
             ("fruit,euro\napple,1\npear,2.5\n", "could be a header", "--columns 1,2"),

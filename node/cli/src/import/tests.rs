@@ -282,7 +282,7 @@ fn import_reads_common_encodings_and_gzip() {
             (utf16(plain, u16::to_le_bytes, b""), "is not CSV, TSV or JSON", "--encoding utf-16le"),
             (utf16("a\t1\n", u16::to_be_bytes, b""), "is not CSV, TSV or JSON", "utf-16be"),
             (
-                b"\xff\xfea\0,\0\n\0b\0,\0\0\xd8\n\0".to_vec(),
+                b"\xff\xfea\0,\0x\0\n\0b\0,\0\0\xd8\n\0".to_vec(),
                 "line 2: invalid UTF-16LE",
                 "--encoding",
             ),
