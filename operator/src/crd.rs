@@ -72,18 +72,6 @@ pub use status::{
 pub use storage::{Keep, Retention, Storage};
 pub use user::{Grant, KVUser, KVUserSpec, KVUserStatus, Permission, TokenSource, TokenSpec};
 
-/// The name of [`Destination`] before 0.8.
-#[deprecated(since = "0.8.0", note = "renamed to `Destination`")]
-pub type Place = Destination;
-
-/// The name of [`S3Destination`] before 0.8.
-#[deprecated(since = "0.8.0", note = "renamed to `S3Destination`")]
-pub type S3Place = S3Destination;
-
-/// The name of [`VolumeDestination`] before 0.8.
-#[deprecated(since = "0.8.0", note = "renamed to `VolumeDestination`")]
-pub type VolumePlace = VolumeDestination;
-
 /// Desired state of a Kvasir cluster. Each node is a pod, and each rack a StatefulSet.
 #[derive(CustomResource, KubeSchema, Serialize, Deserialize, Clone, Debug, PartialEq)]
 #[kube(
@@ -407,16 +395,6 @@ pub fn files() -> Result<Vec<(String, String)>, serde_yaml::ser::Error> {
         Ok((format!("{name}.yaml"), format!("{head}\n{}\n", body.trim_end())))
     };
     crds().into_iter().map(file).collect()
-}
-
-/// Returns the definition of [`KVCluster`], the first of [`crds`].
-pub fn crd() -> CustomResourceDefinition {
-    crds().swap_remove(0)
-}
-
-/// Returns the definition of [`KVCluster`] as YAML, the first of [`files`].
-pub fn crd_yaml() -> Result<String, serde_yaml::ser::Error> {
-    Ok(files()?.swap_remove(0).1)
 }
 
 #[cfg(test)]
