@@ -16,6 +16,12 @@ pub enum Blocker {
     #[error("{0}; this object is unchanged, and the others are still reconciled")]
     ObjectRejected(String),
     #[error(
+        "the cluster has not reached feature level 9, so this operator does not change it: go back \
+         to the operator of 0.9, set spec.image to 0.9, remove spec.featureLevelMax, and upgrade \
+         the operator once status.featureLevel is 9"
+    )]
+    FeatureLevelTooLow,
+    #[error(
         "the volumes belong to cluster `{found}`, but the spec names `{wanted}`, and clusterName \
          cannot change: delete this KVCluster, which retains the volumes, and recreate it with \
          clusterName `{found}`, or use a different metadata.name to get new volumes"
@@ -225,6 +231,7 @@ impl Blocker {
             Self::InvalidSpec(_) => "Unusable",
             Self::BadSetting(_) => "BadConfig",
             Self::ObjectRejected(_) => "ObjectRefused",
+            Self::FeatureLevelTooLow => "FeatureLevelTooLow",
             Self::ClusterNameMismatch { .. } => "ClusterNameDiffers",
             Self::ReplicationMismatch { .. } => "ReplicationDiffers",
             Self::RackLocationMismatch { .. } => "RackElsewhere",
@@ -273,6 +280,7 @@ impl Blocker {
             Self::InvalidSpec(_)
             | Self::BadSetting(_)
             | Self::ObjectRejected(_)
+            | Self::FeatureLevelTooLow
             | Self::ClusterNameMismatch { .. }
             | Self::ReplicationMismatch { .. }
             | Self::RetainedRack { .. }
@@ -337,11 +345,13 @@ impl Blocker {
             )
     }
 
-    /// Whether the volumes hold another cluster than the spec describes.
-    pub fn means_other_cluster(&self) -> bool {
+    /// Whether the cluster may only be protected: it is too old, or the volumes hold another one
+    /// than the spec describes.
+    pub fn freezes_cluster(&self) -> bool {
         matches!(
             self,
-            Self::ClusterNameMismatch { .. }
+            Self::FeatureLevelTooLow
+                | Self::ClusterNameMismatch { .. }
                 | Self::ReplicationMismatch { .. }
                 | Self::RetainedRack { .. }
                 | Self::SeveralClusters(_)

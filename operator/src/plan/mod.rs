@@ -84,6 +84,7 @@ const IDLE_REQUEUE: Duration = Duration::from_secs(30);
 pub fn plan(snapshot: &Snapshot) -> Plan {
     let (view, conflict) = ClusterView::from_snapshot(snapshot);
     let mut blockers: Vec<Blocker> = conflict.into_iter().collect();
+    blockers.extend(view.is_too_old(snapshot).then_some(Blocker::FeatureLevelTooLow));
     blockers.extend(validate_spec(snapshot, &view));
     let mode = Mode::of(snapshot, &blockers);
     let hibernating = hibernate::should_hibernate(snapshot);
@@ -146,7 +147,7 @@ enum Mode {
     Hibernating,
     /// The spec cannot be rendered. Lost members, and failed or stopped pods, are still brought back.
     Invalid,
-    /// The cluster is paused, or is not the one that the spec describes. It is only protected.
+    /// The cluster is paused, too old, or not the one that the spec describes. It is only protected.
     Frozen,
 }
 
@@ -156,7 +157,7 @@ impl Mode {
         let is_left_alone = cluster.spec.paused || cluster.metadata.deletion_timestamp.is_some();
         let hibernating = hibernate::should_hibernate(snapshot);
         match blockers.iter().any(Blocker::blocks_all_changes) {
-            _ if is_left_alone || blockers.iter().any(Blocker::means_other_cluster) => Self::Frozen,
+            _ if is_left_alone || blockers.iter().any(Blocker::freezes_cluster) => Self::Frozen,
             true if hibernating => Self::Frozen,
             true => Self::Invalid,
             false if hibernating => Self::Hibernating,

@@ -10,7 +10,6 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::SignedDuration;
-use kvasir_core::ring::FeatureLevel;
 use serde_json::Value;
 
 use super::pod_health::{START_GRACE, is_failing, is_unheard, serving_for};
@@ -85,10 +84,10 @@ impl<'a> Templates<'a> {
 
     fn find_working(&self) -> BTreeMap<String, WorkingTemplate> {
         let level = self.view.feature_level(self.snapshot);
-        // Nodes that report no level have the first.
-        let saved = self
-            .saved()
-            .filter(|old| old.feature_level.or(Some(FeatureLevel::UNNAMED.0.into())) >= level);
+        // An image may not run above the level at which it worked. A cluster that is too old has
+        // not left its first level.
+        let is_too_old = self.view.is_too_old(self.snapshot);
+        let saved = self.saved().filter(|old| is_too_old || old.feature_level >= level);
         let mut working = BTreeMap::from_iter(saved.map(|old| (old.rack.clone(), old.clone())));
         for (rack, set) in &self.snapshot.stateful_sets {
             let inputs = &set.inputs_hash;

@@ -16,14 +16,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::SignedDuration;
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::{
-    Liveness, OperationKind, OperationStatus, Problem, RepairStatus, Status, StatusInputs,
+    FeatureLevelStatus, Liveness, OperationKind, OperationStatus, Problem, RepairStatus, Status,
+    StatusInputs,
 };
 use kvasir_core::gossip::{DocumentId, MemberStatus};
 use kvasir_core::gossip::{Gossip, GossipConfig, Labels, LocalNode, MemberView};
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::ring::{
-    BucketSettings, Document, Member, MemberState, NewCluster, Operation as RingOperation,
-    OperationRecord, OperationState, Ring, SealedDocument, TokenSecret,
+    BucketSettings, Document, FeatureLevel, Member, MemberState, NewCluster,
+    Operation as RingOperation, OperationRecord, OperationState, Ring, SealedDocument, TokenSecret,
 };
 use proptest::prelude::*;
 use serde_json::{Value, json};
@@ -126,7 +127,13 @@ impl Scenario {
             now_ms: 0,
             load: None,
         };
-        source.status()
+        let feature_level = ring.is_some().then(|| FeatureLevelStatus {
+            current: FeatureLevel::LATEST,
+            supported: FeatureLevel::LATEST,
+            held_back_by: Vec::new(),
+            refused: Vec::new(),
+        });
+        Status { feature_level, ..source.status() }
     }
 
     fn view(&self, number: usize) -> MemberView {
@@ -138,7 +145,11 @@ impl Scenario {
             nonce: 0,
             cluster: sealed.as_ref().map_or(ClusterId::nil(), |entry| entry.cluster_id),
             addresses: Default::default(),
-            labels: Labels { machine: self.pods[number].kube_node.clone(), ..Labels::default() },
+            labels: Labels {
+                machine: self.pods[number].kube_node.clone(),
+                weight: 100,
+                ..Labels::default()
+            },
             version: "1".into(),
             mark: 1,
             document: sealed.map(|entry| DocumentId { epoch: entry.epoch, hash: entry.hash().0 }),
@@ -206,8 +217,11 @@ impl Scenario {
         let mut cluster = cluster(self.nodes, self.image, self.paused);
         if self.formed_before {
             let text = ClusterId::from_bytes([9; 16]).to_string();
-            cluster.status =
-                Some(KVClusterStatus { cluster_id: Some(text), ..KVClusterStatus::default() });
+            cluster.status = Some(KVClusterStatus {
+                cluster_id: Some(text),
+                feature_level: Some(FeatureLevel::LATEST.0.into()),
+                ..KVClusterStatus::default()
+            });
         }
         let count = self.pods.len();
         let set = ObservedStatefulSet {

@@ -12,6 +12,9 @@ use super::blocker::Blocker;
 use crate::crd::condition;
 use crate::snapshot::{ObservedPod, Snapshot};
 
+/// The lowest feature level at which the operator changes a cluster.
+const MIN_FEATURE_LEVEL: i32 = 9;
+
 #[derive(Debug)]
 pub struct ClusterView<'a> {
     /// Pods whose nodes belong to this cluster, by node id.
@@ -107,6 +110,13 @@ impl<'a> ClusterView<'a> {
         let reported = self.own.values().filter_map(|node| node.status.feature_level.as_ref());
         let recorded = snapshot.cluster.status.as_ref().and_then(|status| status.feature_level);
         reported.map(|level| level.current.0.into()).chain(recorded).max()
+    }
+
+    /// Whether the cluster is formed, but has never been seen at [`MIN_FEATURE_LEVEL`]. Nodes before
+    /// 0.9 report no level. Silence proves no upgrade, so this holds during an outage too.
+    pub fn is_too_old(&self, snapshot: &Snapshot) -> bool {
+        self.cluster_id.is_some()
+            && self.feature_level(snapshot).is_none_or(|level| level < MIN_FEATURE_LEVEL)
     }
 
     pub fn members(&self) -> impl Iterator<Item = &'a NodeStatus> + use<'a> {

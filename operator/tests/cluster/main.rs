@@ -27,6 +27,7 @@ mod guards;
 mod lost_kube_nodes;
 mod matrix;
 mod moving;
+mod old_nodes;
 mod operator;
 mod protection;
 mod racks;

@@ -26,7 +26,8 @@ use kvasir_core::ring::operation::driver::{MemberHealth, MoveLimits, MoveReport,
 use kvasir_core::ring::operation::{self, PlannedOperation};
 use kvasir_core::ring::planner::layout;
 use kvasir_core::ring::{
-    Document, Member, MemberState, NewCluster, Ring, SealedDocument, TokenSecret, check_child,
+    Document, FeatureLevel, Member, MemberState, NewCluster, Ring, SealedDocument, TokenSecret,
+    check_child,
 };
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -107,6 +108,10 @@ pub struct FakeNodes {
     pub gossip_stalled: bool,
     /// If set, nodes without DNS report that they are cut off.
     pub report_cut_off: bool,
+    /// If set, nodes report this feature level instead of the document's.
+    pub reported_level: Option<u8>,
+    /// If set, nodes report no feature level, like those before 0.9.
+    pub omit_level: bool,
     pub fallback_holders: BTreeSet<NodeId>,
     pub full_disks: BTreeSet<NodeId>,
     /// The UIDs of pods whose containers run, but keep their nodes stopped.
@@ -359,11 +364,13 @@ impl FakeNodes {
             tls,
             cut_off: node.has_no_dns && self.report_cut_off,
             access: Some(node.access_status()),
-            feature_level: volume.document.as_ref().map(|document| FeatureLevelStatus {
-                current: document.feature_level,
-                supported: document.feature_level,
-                held_back_by: Vec::new(),
-                refused: Vec::new(),
+            feature_level: volume.document.as_ref().filter(|_| !self.omit_level).map(|document| {
+                FeatureLevelStatus {
+                    current: self.reported_level.map_or(document.feature_level, FeatureLevel),
+                    supported: document.feature_level,
+                    held_back_by: Vec::new(),
+                    refused: Vec::new(),
+                }
             }),
             ..inputs.status()
         })
@@ -447,7 +454,7 @@ impl FakeNodes {
         };
         let (mut document, _) =
             Document::first(new).map_err(|error| Box::new(Problem::from(error)))?;
-        document.feature_level = kvasir_core::ring::FeatureLevel::LATEST;
+        document.feature_level = FeatureLevel::LATEST;
         if request.await_restore {
             document.restores = kvasir_core::ring::RestoreLocks::initial();
         }
