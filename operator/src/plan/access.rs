@@ -224,14 +224,13 @@ fn loaded(snapshot: &Snapshot, file: Option<&GeneratedAccessFile>) -> Result<Str
         return Ok(current);
     };
     let name = &pod.name;
-    Err(match pod.status().map(|status| &status.access) {
+    Err(match pod.status().and_then(|status| status.access.as_ref()) {
         None => format!("{name} to respond"),
-        Some(None) => format!("{name} to run Kvasir 0.7 or later: change spec.image"),
         _ if pod.access_secret != names::access(&snapshot.cluster) => format!(
             "{name} to be recreated with the generated access file: unless a rollout is running, run kubectl kvasir restart {}",
             names::cluster(&snapshot.cluster)
         ),
-        Some(Some(access)) if access.reload_failed => {
+        Some(access) if access.reload_failed => {
             format!("{name} to load the access file: the reload failed, see its log")
         }
         _ => format!("{name} to receive the updated Secret, which takes up to two minutes"),

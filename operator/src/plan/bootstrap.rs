@@ -43,10 +43,8 @@ pub fn plan_formation(
         )));
     }
     // If a restore is pending, form the cluster with its buckets locked, so that clients never see
-    // it empty. Nodes of 0.6 have no such locks.
-    let can_lock =
-        view.blank.values().all(|response| !response.status.server_version.starts_with("0.6."));
-    let await_restore = can_lock && snapshot.cluster.awaits_restore();
+    // it empty.
+    let await_restore = snapshot.cluster.awaits_restore();
     let request = request(&snapshot.cluster.spec, ids.into_iter().collect(), await_restore)
         .map_err(|error| Blocker::InvalidSpec(error.to_string()))?;
     Ok(Step::Form { pod: pod_target(first), request: Box::new(request) })

@@ -89,8 +89,7 @@ pub fn plan_change(
         sloppy: Some(wanted.sloppy),
         ttl: Some(wanted.ttl),
         mode: Some(wanted.mode),
-        // Send `atomic` only if it changes, because 0.6 nodes reject the field.
-        atomic: Some(wanted.atomic).filter(|atomic| *atomic != current.settings.atomic),
+        atomic: bucket.spec.settings.atomic.and(Some(wanted.atomic)),
     }))
 }
 

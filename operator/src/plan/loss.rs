@@ -38,7 +38,7 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> LossPlan {
         let loss = status.losses.get(&operation.request.departing()?)?;
         loss.acceptable().next().map(|_| (&operation.request, loss))
     });
-    let Some((request, loss)) = waiting.next().filter(|_| status.can_abandon()) else {
+    let Some((request, loss)) = waiting.next() else {
         return LossPlan { record, ..LossPlan::default() };
     };
     let at_stake = all_losses(status);

@@ -54,11 +54,7 @@ fn without_removed_site(snapshot: &Snapshot, view: &ClusterView) -> Option<Recov
     let lost = BTreeSet::from_iter(
         view.members().filter(|row| removed.contains(&&row.datacenter)).map(|row| row.id),
     );
-    (status.can_abandon() && !lost.is_empty()).then_some(RecoverRequest {
-        lost,
-        accept_loss: true,
-        trust_volumes: false,
-    })
+    (!lost.is_empty()).then_some(RecoverRequest { lost, accept_loss: true, trust_volumes: false })
 }
 
 fn explain(snapshot: &Snapshot, status: &Status, request: &RecoverRequest) -> String {

@@ -58,17 +58,12 @@ pub fn running(snapshot: &Snapshot, view: &ClusterView) -> Result<Option<Operati
 
 /// Returns the change that is due, or the reason why it is blocked.
 pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Result<Option<Operation>, Blocker> {
-    let is_allowed = view.newest().is_some_and(|status| status.can_abandon());
     let id = match pending(snapshot, view) {
-        Some(_) if !is_allowed => {
-            let why = "replication.factors can change from feature level 9: finish the upgrade";
-            return Err(Blocker::ChangeWaiting(why.to_owned()));
-        }
         Some(wanted) => {
             check_prepared(snapshot, view, &wanted).map_err(Blocker::ChangeWaiting)?;
             format!("replicas-{}-{}", view.epoch(), fnv1a_hex(&factors(&wanted)))
         }
-        None if is_allowed && has_new_weights(snapshot, view) => format!("update-{}", view.epoch()),
+        None if has_new_weights(snapshot, view) => format!("update-{}", view.epoch()),
         None => return Ok(None),
     };
     let operation = moves::adopt_or_start(view, operation(snapshot, view, id))?;

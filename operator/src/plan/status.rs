@@ -357,8 +357,7 @@ fn available(snapshot: &Snapshot, inputs: &StatusInputs) -> ConditionValue {
         );
     };
     let mut sentence = with_recovery(inputs, newest.safety.sentence.clone());
-    let can_rebuild =
-        newest.can_abandon() && !newest.lacks_majority() && newest.partitions.no_owner == 0;
+    let can_rebuild = !newest.lacks_majority() && newest.partitions.no_owner == 0;
     if newest.is_beyond_replacement() && !can_rebuild && newest.recovery.is_none() {
         sentence += ". If the volumes of the nodes that are down are lost, save what is left with a \
                      KVBackup that has allowWithoutQuorum: true, and restore it into a new cluster";

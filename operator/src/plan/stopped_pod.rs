@@ -6,14 +6,10 @@
 use super::blocker::Blocker;
 use super::bootstrap::pod_target;
 use super::desired;
-use super::settings::version_numbers;
 use super::step::Step;
 use super::stopping::Obstacle;
 use crate::render::names;
 use crate::snapshot::{ObjectName, ObservedPod, Snapshot};
-
-/// Earlier versions ignore the ConfigMap.
-const FIRST_VERSION: &str = "0.9";
 
 /// Returns the next step, and what to report.
 pub fn plan(snapshot: &Snapshot, obstacle: Option<&Obstacle>) -> (Option<Step>, Option<Blocker>) {
@@ -33,14 +29,11 @@ pub fn plan(snapshot: &Snapshot, obstacle: Option<&Obstacle>) -> (Option<Step>, 
     if pod.is_stopped() {
         return (None, None);
     }
-    let rows = snapshot.cluster.status.iter().flat_map(|status| &status.node_statuses);
-    let mut versions = rows.filter(|row| row.pod == *name && !row.version.is_empty());
     let template =
         snapshot.live_stateful_set(&pod.rack).map(|set| set["spec"]["template"].to_string());
-    if versions.any(|row| version_numbers(&row.version) < version_numbers(FIRST_VERSION))
-        || !template.is_some_and(|text| text.contains(kvasir_config::STOPPED_HOST_VARIABLE))
-    {
-        return waiting(format!("it needs an image of {FIRST_VERSION} or newer, fully rolled out"));
+    // Without the variable, the pod would start its node again and be evicted over and over.
+    if !template.is_some_and(|text| text.contains(kvasir_config::STOPPED_HOST_VARIABLE)) {
+        return waiting("its StatefulSet does not have the current pod template yet".to_owned());
     }
     if !pod.running {
         // Otherwise a crashing container would wait out its back-off first.

@@ -305,35 +305,30 @@ async fn restore_stops_during_hibernation() {
 
 #[tokio::test]
 async fn backups_wait_until_the_restore_succeeds() {
-    // Nodes of 0.6 cannot be formed with a restore lock.
-    for (image, locks) in [("kvasir:0.7.0", true), ("kvasir:0.6.0", false)] {
-        let bench = TestBench::new();
-        bench.set_job_outcome(RESTORE, JobOutcome::Fails("there is no complete backup `misspelt`"));
-        bench.create(|spec| {
-            (spec["restoreFrom"], spec["image"]) = (json!({"place": destination()}), json!(image))
-        });
-        bench.create_resource("kvbackups", "one", json!({"cluster": NAME, "place": destination()}));
-        bench.create_resource(
-            "kvbackupschedules",
-            "nightly",
-            json!({"cluster": NAME, "schedule": "* * * * *", "keep": 1, "place": destination()}),
+    let bench = TestBench::new();
+    bench.set_job_outcome(RESTORE, JobOutcome::Fails("there is no complete backup `misspelt`"));
+    bench.create(|spec| spec["restoreFrom"] = json!({"place": destination()}));
+    bench.create_resource("kvbackups", "one", json!({"cluster": NAME, "place": destination()}));
+    bench.create_resource(
+        "kvbackupschedules",
+        "nightly",
+        json!({"cluster": NAME, "schedule": "* * * * *", "keep": 1, "place": destination()}),
+    );
+    let mut run = bench.new_run(None);
+    for (is_waiting, phase) in [(true, "Pending"), (false, "Succeeded")] {
+        bench.converge(&mut run).await;
+        assert_eq!(bench.is_locked(), is_waiting);
+        assert_eq!(bench.reconcile_backup(&run, "one").await["phase"], phase);
+        assert_eq!(
+            bench.reconcile_schedule(&run).await.to_string().contains("restoreFrom"),
+            is_waiting
         );
-        let mut run = bench.new_run(None);
-        for (is_waiting, phase) in [(true, "Pending"), (false, "Succeeded")] {
-            bench.converge(&mut run).await;
-            assert_eq!(bench.is_locked(), is_waiting && locks);
-            assert_eq!(bench.reconcile_backup(&run, "one").await["phase"], phase);
-            assert_eq!(
-                bench.reconcile_schedule(&run).await.to_string().contains("restoreFrom"),
-                is_waiting
-            );
-            assert_eq!(
-                bench.object("cronjobs", "nightly-backup").unwrap()["spec"]["suspend"],
-                is_waiting
-            );
-            bench.world.faults().jobs.clear();
-            bench.delete("jobs", RESTORE);
-        }
+        assert_eq!(
+            bench.object("cronjobs", "nightly-backup").unwrap()["spec"]["suspend"],
+            is_waiting
+        );
+        bench.world.faults().jobs.clear();
+        bench.delete("jobs", RESTORE);
     }
 }
 
