@@ -10,6 +10,7 @@ pub mod crd;
 pub mod events;
 pub mod lease;
 pub mod metrics;
+mod migrate;
 pub mod node_admin;
 pub mod observe;
 pub mod plan;

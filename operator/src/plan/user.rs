@@ -18,6 +18,7 @@ use super::tokens::{REPLACED_MAX, TokenRotation, TokenSource};
 use crate::access::{self, AccessIndex, SecretData, UserTokens};
 use crate::certificates::ObservedSecret;
 use crate::crd::{KVBucket, KVCluster, KVUser, KVUserStatus, condition};
+use crate::migrate;
 use crate::render::{self, metadata};
 
 /// The minimum and maximum requeue interval of a user that is not ready.
@@ -99,10 +100,7 @@ pub fn plan(snapshot: &UserSnapshot) -> UserPlan {
         },
     };
     let requeue = requeue(snapshot, &outcome, write.is_some(), overlap_ends.iter().min());
-    // A user created before 0.8 has a connection Secret but no cluster ID, so record the ID.
-    let is_published =
-        snapshot.connection.content.is_some() && !snapshot.connection.has_other_owner;
-    let is_current = outcome.is_ok() || (old.cluster_id.is_none() && is_published);
+    let is_current = outcome.is_ok() || migrate::user_lacks_cluster_id(&old, &snapshot.connection);
     let cluster_id =
         snapshot.cluster.as_ref().and_then(KVCluster::cluster_id).filter(|_| is_current);
     let (generation, planned) =

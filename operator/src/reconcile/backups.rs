@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Operator, ReconcileError};
 use crate::crd::{KVBackup, KVBackupSchedule, KVCluster, RunPhase, condition};
 use crate::events;
+use crate::migrate;
 use crate::observe::{jobs, object};
 use crate::plan::backup::{job_name, once, schedule};
 use crate::snapshot::{JobState, ObservedJob};
@@ -26,9 +27,8 @@ impl Operator {
         let Some(backup) = self.read::<KVBackup>(namespace, name).await? else { return Ok(None) };
         let old = backup.status.clone().unwrap_or_default();
         if old.phase.is_over() {
-            // A backup that finished before 0.8 lacks the conditions for Helm and Flux.
-            let status = Some(once::with_conditions(&backup, old, (self.clock)()));
-            if status != backup.status {
+            if migrate::backup_lacks_readiness(&old) {
+                let status = Some(once::with_conditions(&backup, old, (self.clock)()));
                 self.write_status(&KVBackup { status, ..backup }).await?;
             }
             return Ok(None);

@@ -8,6 +8,7 @@ use serde_json::{Map, Value, json};
 
 use super::{compare, names};
 use crate::crd::ObjectMetadata;
+use crate::migrate;
 
 const SECTIONS: [&str; 2] = ["labels", "annotations"];
 
@@ -19,7 +20,7 @@ pub fn add(object: &mut Value, sources: &[&ObjectMetadata]) {
     for source in sources {
         for (section, entries) in SECTIONS.into_iter().zip([&source.labels, &source.annotations]) {
             for (key, value) in entries {
-                if !is_reserved(key) && is_valid(section, key, value) {
+                if !is_reserved(key) && migrate::is_valid_metadata(section, key, value) {
                     object["metadata"][section][key] = json!(value);
                     record.push(format!("{section}:{key}"));
                 }
@@ -36,24 +37,6 @@ pub fn is_reserved(key: &str) -> bool {
     let known = ["name", "instance", "managed-by"];
     key.starts_with("kvasir.dev/")
         || key.strip_prefix("app.kubernetes.io/").is_some_and(|last| known.contains(&last))
-}
-
-/// Checks the syntax that Kubernetes requires. Resources stored before 0.8 may violate it.
-fn is_valid(section: &str, key: &str, value: &str) -> bool {
-    let is_word = |text: &str, inner: &str| {
-        let is_edge = |c: char| c.is_ascii_alphanumeric();
-        text.starts_with(is_edge)
-            && text.ends_with(is_edge)
-            && text.chars().all(|c| is_edge(c) || inner.contains(c))
-    };
-    let is_name = |text: &str| text.len() <= 63 && is_word(text, "-_.");
-    let (prefix, name) = key.split_once('/').unwrap_or(("none", key));
-    let is_label_valid =
-        !prefix.contains(char::is_uppercase) && (value.is_empty() || is_name(value));
-    prefix.len() <= 253
-        && prefix.split('.').all(|word| is_word(word, "-"))
-        && is_name(name)
-        && (section != "labels" || is_label_valid)
 }
 
 /// Returns the merge patch, if any, that gives `live` the labels and annotations of `wanted`.
@@ -105,26 +88,4 @@ pub fn merge(target: &mut Value, patch: &Value) {
         }
     }
     *target = merged.into();
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn metadata_syntax_matches_kubernetes() {
-        for (key, value) in [("a", ""), ("example.org/Cost_center", "a.B-1")] {
-            assert!(is_valid("labels", key, value), "{key}");
-        }
-        let long = "a".repeat(64);
-        for key in ["", "/a", "a/", "a/b/c", "a b", "a..b/c", "-a", &long] {
-            assert!(!is_valid("annotations", key, ""), "{key}");
-        }
-        for (key, value) in [("a", "team@example.org"), ("a", &long), ("Example.org/a", "")] {
-            assert!(
-                !is_valid("labels", key, value) && is_valid("annotations", key, value),
-                "{key}"
-            );
-        }
-    }
 }
