@@ -181,5 +181,5 @@ fn generate_token() -> Result<String, String> {
     SysRng
         .try_fill_bytes(&mut bytes)
         .map_err(|error| format!("cannot get random bytes: {error}"))?;
-    Ok(bytes.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(bytes))
 }

@@ -62,7 +62,7 @@ pub fn annotate(object: &mut Value) {
 pub fn digest(value: &Value) -> String {
     let mut text = String::new();
     write_canonical(value, &mut text);
-    Sha256::digest(text.as_bytes()).iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(text.as_bytes())[..8])
 }
 
 fn write_canonical(value: &Value, out: &mut String) {

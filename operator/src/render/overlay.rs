@@ -1,4 +1,8 @@
 //! Merges `spec.podTemplate` into the template that the operator renders.
+//!
+//! `k8s_openapi::DeepMerge` would change users' pods. It replaces `nodeSelector` as a whole, which
+//! drops a rack's zone, and merges ports by number instead of by name. Its types also discard the
+//! fields of a newer Kubernetes, and misspelt ones, before the API server can judge them.
 
 use serde_json::Value;
 
