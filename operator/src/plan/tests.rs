@@ -666,58 +666,79 @@ fn any_scenario() -> impl Strategy<Value = Scenario> {
     )
 }
 
+/// For any snapshot: planning is deterministic, there is at most one action and none while
+/// paused, a cluster is never formed twice, a running pod is evicted only while every member is
+/// up, and every action has a journal entry.
+fn check_invariants(scenario: &Scenario) -> Result<(), TestCaseError> {
+    let snapshot = scenario.snapshot();
+    let planned = plan(&snapshot);
+    prop_assert_eq!(&planned, &plan(&snapshot));
+    let actions = actions(&planned);
+    prop_assert!(actions.len() <= 1, "{:?}", actions);
+    prop_assert!(!scenario.paused || changes_only_the_budget(&planned));
+    prop_assert!(actions.is_empty() || planned.status.operation.is_some());
+    let all_up = (0..usize::from(scenario.members))
+        .all(|member| scenario.pods[member].running && scenario.pods[member].ready);
+    match actions.first() {
+        Some(Step::Form { .. }) => {
+            prop_assert!(!scenario.formed_before);
+            prop_assert!(scenario.pods.iter().all(|pod| pod.running && pod.responds));
+        }
+        Some(Step::Evict(pod)) => {
+            let number: usize = pod.name.rsplit('-').next().unwrap().parse().unwrap();
+            prop_assert!(
+                all_up
+                    || scenario.members == 0
+                    || number >= usize::from(scenario.members)
+                    || (0..usize::from(scenario.members))
+                        .all(|member| scenario.pods[member].running)
+            );
+            prop_assert!(scenario.pods[number].image != scenario.image);
+        }
+        Some(Step::DeletePod(pod)) => {
+            let number: usize = pod.name.rsplit('-').next().unwrap().parse().unwrap();
+            prop_assert!(!scenario.pods[number].running);
+            prop_assert!(scenario.pods[number].image != scenario.image);
+        }
+        Some(Step::Post { request, .. }) if request.kind == OperationKind::Leave => {
+            let leaver = request.node.unwrap();
+            prop_assert!((0..3).all(|owner| id(owner) != leaver));
+        }
+        _ => {}
+    }
+    for entry in &planned.status.conditions {
+        prop_assert_eq!(entry.observed_generation, Some(4));
+    }
+    if condition_state(&planned, condition::READY).0 == "True" {
+        prop_assert_eq!(scenario.nodes as usize, scenario.pods.len());
+        let all = scenario
+            .pods
+            .iter()
+            .all(|pod| pod.running && pod.ready && pod.responds && pod.image == scenario.image);
+        prop_assert!(all);
+        prop_assert_eq!(usize::from(scenario.members), scenario.pods.len());
+    }
+    let text = serde_json::to_value(&planned.status).unwrap();
+    prop_assert!(text["conditions"].as_array().map_or(0, Vec::len) == condition::ALL.len());
+    prop_assert!(text != Value::Null);
+    Ok(())
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(40))]
+
+    #[test]
+    fn plans_keep_safety_invariants(scenario in any_scenario()) {
+        check_invariants(&scenario)?;
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(400))]
 
-    /// For any snapshot: planning is deterministic, there is at most one action and none while
-    /// paused, a cluster is never formed twice, a running pod is evicted only while every member is
-    /// up, and every action has a journal entry.
     #[test]
-    fn plans_keep_safety_invariants(scenario in any_scenario()) {
-        let snapshot = scenario.snapshot();
-        let planned = plan(&snapshot);
-        prop_assert_eq!(&planned, &plan(&snapshot));
-        let actions = actions(&planned);
-        prop_assert!(actions.len() <= 1, "{:?}", actions);
-        prop_assert!(!scenario.paused || changes_only_the_budget(&planned));
-        prop_assert!(actions.is_empty() || planned.status.operation.is_some());
-        let all_up = (0..usize::from(scenario.members))
-            .all(|member| scenario.pods[member].running && scenario.pods[member].ready);
-        match actions.first() {
-            Some(Step::Form { .. }) => {
-                prop_assert!(!scenario.formed_before);
-                prop_assert!(scenario.pods.iter().all(|pod| pod.running && pod.responds));
-            }
-            Some(Step::Evict(pod)) => {
-                let number: usize = pod.name.rsplit('-').next().unwrap().parse().unwrap();
-                prop_assert!(all_up || scenario.members == 0 || number >= usize::from(scenario.members)
-                    || (0..usize::from(scenario.members)).all(|member| scenario.pods[member].running));
-                prop_assert!(scenario.pods[number].image != scenario.image);
-            }
-            Some(Step::DeletePod(pod)) => {
-                let number: usize = pod.name.rsplit('-').next().unwrap().parse().unwrap();
-                prop_assert!(!scenario.pods[number].running);
-                prop_assert!(scenario.pods[number].image != scenario.image);
-            }
-            Some(Step::Post { request, .. }) if request.kind == OperationKind::Leave => {
-                let leaver = request.node.unwrap();
-                prop_assert!((0..3).all(|owner| id(owner) != leaver));
-            }
-            _ => {}
-        }
-        for entry in &planned.status.conditions {
-            prop_assert_eq!(entry.observed_generation, Some(4));
-        }
-        if condition_state(&planned, condition::READY).0 == "True" {
-            prop_assert_eq!(scenario.nodes as usize, scenario.pods.len());
-            let all = scenario.pods.iter().all(|pod| {
-                pod.running && pod.ready && pod.responds && pod.image == scenario.image
-            });
-            prop_assert!(all);
-            prop_assert_eq!(usize::from(scenario.members), scenario.pods.len());
-        }
-        let text = serde_json::to_value(&planned.status).unwrap();
-        prop_assert!(text["conditions"].as_array().map_or(0, Vec::len) == condition::ALL.len());
-        prop_assert!(text != Value::Null);
+    #[ignore = "many cases: tests/run slow"]
+    fn many_plans_keep_safety_invariants(scenario in any_scenario()) {
+        check_invariants(&scenario)?;
     }
 }

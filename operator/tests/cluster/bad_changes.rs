@@ -22,6 +22,7 @@ async fn with_missing_image() -> TestBench {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn invalid_setting_is_named_and_restarts_nothing() {
     let image = json!(concat!("kvasir:", env!("CARGO_PKG_VERSION")));
     let bench = TestBench::formed(|spec| spec["image"] = image).await;
@@ -73,6 +74,7 @@ async fn lost_pod_returns_on_the_last_working_template() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn failed_trial_gives_way_to_a_lost_volume() {
     let bench = with_missing_image().await;
     let lost = bench.world.nodes().id_in("demo-default-0").expect("it runs");
@@ -124,6 +126,7 @@ async fn cluster_wakes_without_an_image_that_has_failed() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn rack_that_is_removed_while_it_wakes_keeps_its_members() {
     let bench = TestBench::formed(|_| {}).await;
     bench.edit(|spec| spec["hibernated"] = json!(true));
@@ -140,6 +143,7 @@ async fn rack_that_is_removed_while_it_wakes_keeps_its_members() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn template_that_a_quota_refuses_is_withdrawn_and_retried_later() {
     let bench = TestBench::formed(|_| {}).await;
     let mut run = bench.new_run(None);
@@ -187,6 +191,7 @@ async fn pod_that_got_a_bad_template_during_a_drain_is_restored_when_another_is_
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn unschedulable_template_reaches_one_pod_under_on_delete() {
     let bench =
         TestBench::formed(|spec| spec["updateStrategy"] = json!({"type": "OnDelete"})).await;
@@ -207,6 +212,7 @@ async fn unschedulable_template_reaches_one_pod_under_on_delete() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn rack_that_is_retired_in_hibernation_wakes_without_an_untried_image() {
     let bench = TestBench::formed(|_| {}).await;
     bench.world.faults().missing_images.insert("kvasir:typo".to_owned());
@@ -222,6 +228,7 @@ async fn rack_that_is_retired_in_hibernation_wakes_without_an_untried_image() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn readiness_gate_that_nothing_sets_reaches_one_pod() {
     let bench = TestBench::formed(|_| {}).await;
     let gates = json!([{"conditionType": "example.org/registered"}]);
@@ -237,6 +244,7 @@ async fn readiness_gate_that_nothing_sets_reaches_one_pod() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn volume_size_that_cannot_be_provisioned_can_be_taken_back() {
     let racks = json!([{"name": "a"}, {"name": "b"}, {"name": "c"}]);
     let bench =
@@ -272,6 +280,7 @@ async fn change_that_is_reverted_in_a_pause_reaches_no_pod() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn failed_template_stays_withdrawn_under_on_delete() {
     let bench =
         TestBench::formed(|spec| spec["updateStrategy"] = json!({"type": "OnDelete"})).await;
@@ -297,6 +306,7 @@ async fn failed_template_stays_withdrawn_under_on_delete() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn template_whose_pod_is_ready_but_reaches_no_peer_reaches_one_pod() {
     let without_dns = |bench: &TestBench| {
         let pods = bench.names("pods").into_iter().filter_map(|pod| bench.object("pods", &pod));
@@ -340,6 +350,7 @@ async fn rack_that_is_added_again_gets_its_new_storage_class() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn nodes_on_local_disks_move_to_another_pool() {
     let template = |pool: &str| json!({"spec": {"nodeSelector": {"pool": pool}}});
     for is_drained in [false, true] {

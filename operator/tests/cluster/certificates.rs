@@ -92,6 +92,7 @@ async fn tls_can_be_enabled_and_disabled_online() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn ca_is_rotated_when_its_secret_is_deleted() {
     let bench = TestBench::formed(|spec| spec["tls"] = json!({"caOverlapSeconds": 0})).await;
     let old = secret_file(&bench, "demo-authority", "ca.crt");
@@ -117,6 +118,7 @@ async fn ca_is_rotated_when_its_secret_is_deleted() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn ca_rotation_waits_for_unresponsive_but_not_stopped_nodes() {
     let bench = TestBench::formed(|spec| spec["tls"] = json!({"caOverlapSeconds": 0})).await;
     let mut run = bench.new_run(None);
@@ -151,6 +153,7 @@ async fn ca_rotation_waits_for_unresponsive_but_not_stopped_nodes() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn certificates_are_renewed_early_and_replaced_after_expiry() {
     let bench = TestBench::formed(|spec| spec["tls"] = json!({})).await;
     let first = secret_file(&bench, "demo-tls", "tls.crt");
@@ -218,6 +221,7 @@ fn issue(bench: &TestBench, authority: &Authority) {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn cert_manager_certificate_is_used_once_trusted_everywhere() {
     let now = std::time::SystemTime::UNIX_EPOCH + 20_454 * DAYS;
     let cluster = "default/demo".parse().expect("a name");

@@ -41,6 +41,7 @@ async fn open_cluster_of_an_older_operator_gets_the_opt_out_without_a_restart() 
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn opt_out_lasts_while_peers_need_no_certificate() {
     let bench = TestBench::formed(enable_access_control).await;
     assert!(!has_opt_out(&bench));

@@ -77,6 +77,7 @@ async fn default_levels_follow_the_spec() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn witness_is_added_and_removed_without_moving_data() {
     let bench = two_sites(false).await;
     let table = document(&bench).table.clone();
@@ -95,6 +96,7 @@ async fn witness_is_added_and_removed_without_moving_data() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn lost_site_is_rebuilt_only_for_the_named_members() {
     let bench = two_sites(true).await;
     SECOND_SITE.iter().for_each(|pod| bench.lose_volume(pod));
@@ -138,6 +140,7 @@ async fn acceptance_lapses_when_a_named_member_returns() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn lost_site_is_rebuilt_although_its_pods_swap_kube_nodes() {
     let formed = two_sites(true).await;
     let worker_of = |bench: &TestBench, pod: &str| {

@@ -47,6 +47,7 @@ fn deletes_volumes(spec: &mut Value) {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn user_of_recreated_cluster_waits_for_its_buckets() {
     let bench = TestBench::formed(deletes_volumes).await;
     bench.create_resource("kvbuckets", "carts", json!({"cluster": NAME, "ttlSeconds": 600}));
@@ -65,6 +66,7 @@ async fn user_of_recreated_cluster_waits_for_its_buckets() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long simulation: tests/run slow"]
 async fn cluster_deletion_reconciles_its_users_and_buckets() {
     let bench = TestBench::with_both_sources().await;
     bench.create_resource("kvbuckets", "carts", json!({"cluster": NAME}));
@@ -79,6 +81,7 @@ async fn cluster_deletion_reconciles_its_users_and_buckets() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn pause_takes_precedence_over_hibernation() {
     let bench = TestBench::with_both_sources().await;
     bench.edit(|spec| (spec["paused"], spec["hibernated"]) = (json!(true), json!(true)));
@@ -90,6 +93,7 @@ async fn pause_takes_precedence_over_hibernation() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn hibernation_does_not_make_dependents_unready() {
     let bench = TestBench::with_both_sources().await;
     bench.edit(|spec| spec["hibernated"] = json!(true));
@@ -115,6 +119,7 @@ async fn stalled_is_true_only_if_waiting_cannot_help() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn operators_manage_a_cluster_one_at_a_time() {
     let bench = TestBench::with_both_sources().await;
     let managing_namespace = async |runs: &mut [&mut OperatorRun]| {

@@ -38,6 +38,7 @@ fn pvc_uid(bench: &TestBench) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn lost_volume_is_replaced_after_the_configured_delay() {
     let (bench, _) = stranded(600).await;
     assert_eq!(bench.condition("Degraded"), status_and_reason("True", "WorkerGone"));

@@ -9,7 +9,9 @@
 //! - `matrix.rs` crashes the operator at every write, starting from saved cluster states.
 //! - `search/` interleaves random changes and faults.
 //!
-//! The other modules test single steps, or scenarios for one feature each.
+//! The other modules test single steps, or scenarios for one feature each. `cargo test` runs the
+//! central cases of each feature. Any other that takes more than about half a second is ignored, and
+//! runs in the optimized build of `tests/run slow`.
 
 mod api;
 mod api_conformance;

@@ -68,6 +68,7 @@ pub fn assert_healthy(bench: &TestBench, members: usize) {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn scaling_by_two_moves_each_replica_once() {
     let bench = TestBench::formed(|_| {}).await;
     let before = document(&bench);
@@ -147,6 +148,7 @@ async fn scale_down_is_cancelled_and_undone_when_reverted() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn scale_down_partly_reverted_keeps_one_node() {
     let bench = TestBench::formed(|spec| spec["nodes"] = json!(5)).await;
     bench.world.nodes().moves_stalled = true;
@@ -167,6 +169,7 @@ async fn scale_down_partly_reverted_keeps_one_node() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn scale_down_reverted_refills_emptied_node() {
     let mut bench = TestBench::formed(|spec| spec["nodes"] = json!(5)).await;
     bench.slow = true;
@@ -185,6 +188,7 @@ async fn scale_down_reverted_refills_emptied_node() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn scale_down_does_not_report_emptied_node_idle() {
     let bench = TestBench::formed(|spec| spec["nodes"] = json!(5)).await;
     let mut run = bench.new_run(None);
@@ -261,6 +265,7 @@ async fn scale_down_waits_for_free_space() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn replace_follows_every_lost_volume() {
     let bench = TestBench::formed(|_| {}).await;
     for round in 1..=3 {
@@ -323,6 +328,7 @@ async fn replace_recovers_from_lost_kube_node_and_volume() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn replace_takes_priority_over_running_join() {
     let bench = TestBench::formed(|_| {}).await;
     bench.world.nodes().moves_stalled = true;
@@ -369,6 +375,7 @@ fn kube_node_of(bench: &TestBench, pod: &str) -> String {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn rebalance_separates_replicas_sharing_a_kube_node() {
     let many = |spec: &mut Value| {
         spec["nodes"] = json!(4);
@@ -421,6 +428,7 @@ async fn operation_missing_from_status_is_adopted() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn new_nodes_fill_a_rack_that_is_added_and_take_their_share() {
     let bench = TestBench::formed(|spec| {
         spec["topology"] = json!({"racks": [{"name": "r1"}]});

@@ -90,6 +90,7 @@ async fn volumes_of_another_replication_factor_are_never_owned() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn budget_stays_closed_until_a_replacement_is_filled() {
     let formed = TestBench::formed(|_| {}).await;
     for config in [json!({}), json!({"node": {"rack": "makes the spec invalid"}})] {
@@ -111,6 +112,7 @@ async fn budget_stays_closed_until_a_replacement_is_filled() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn full_disk_holds_rollouts_and_evictions_even_while_paused() {
     let bench = TestBench::formed(|_| {}).await;
     let (full, before) = (bench.world.nodes().id_in("demo-default-1"), bench.pod_uids());
@@ -142,6 +144,7 @@ async fn hints_hold_rollouts_and_evictions_but_are_no_fault() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn replicas_that_await_a_comparison_hold_rollouts_and_evictions() {
     let bench = TestBench::formed(|_| {}).await;
     let (before, node) = (bench.pod_uids(), bench.world.nodes().id_in("demo-default-1").unwrap());
@@ -161,6 +164,7 @@ async fn replicas_that_await_a_comparison_hold_rollouts_and_evictions() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn member_gets_its_kube_node_back_from_a_pending_pod() {
     let bench = TestBench::on_local_disks(3, |_| {}).await;
     scale_to(&bench, 5);
@@ -189,6 +193,7 @@ async fn spare_pod_is_removed_while_a_member_is_down() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn lost_volume_is_replaced_after_a_scale_down_and_a_reinstall() {
     let scaled = TestBench::formed(|spec| spec["nodes"] = json!(4)).await;
     scale_to(&scaled, 3);
@@ -216,6 +221,7 @@ async fn lost_volume_is_replaced_after_a_scale_down_and_a_reinstall() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn new_volumes_get_the_current_size() {
     let bench = TestBench::formed(|_| {}).await;
     let before = bench.pod_uids();
@@ -350,6 +356,7 @@ async fn cluster_stays_ready_while_a_repair_closes_the_budget() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn unschedulable_spare_pod_goes_before_a_member_of_another_rack() {
     let racks = json!([{"name": "a"}, {"name": "b"}, {"name": "c"}]);
     let formed = TestBench::on_local_disks(5, |spec| spec["topology"] = json!({"racks": racks}));
@@ -373,6 +380,7 @@ async fn unschedulable_spare_pod_goes_before_a_member_of_another_rack() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn leave_is_completed_after_hibernation() {
     let bench = TestBench::formed(|spec| spec["nodes"] = json!(4)).await;
     bench.world.nodes().moves_stalled = true;
@@ -388,6 +396,7 @@ async fn leave_is_completed_after_hibernation() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn racks_stay_even_when_scaled_beyond_the_kube_nodes() {
     let racks = json!([{"name": "a"}, {"name": "b"}, {"name": "c"}]);
     let bench =
@@ -409,6 +418,7 @@ async fn volume_of_a_member_is_remembered_when_its_claim_goes_first() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn rack_is_renamed_although_another_takes_the_spare_kube_node() {
     let racks = |first: &str| json!([{"name": first}, {"name": "b"}, {"name": "c"}]);
     let bench = TestBench::on_local_disks(5, |spec| spec["topology"]["racks"] = racks("a")).await;
@@ -443,6 +453,7 @@ async fn budget_stays_closed_while_one_of_several_stateful_sets_is_recreated() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn first_pod_of_a_new_rack_gets_the_spare_kube_node_from_a_later_one() {
     let bench = TestBench::on_local_disks(3, |_| {}).await;
     let racks = json!([{"name": "new"}]);
@@ -458,6 +469,7 @@ async fn first_pod_of_a_new_rack_gets_the_spare_kube_node_from_a_later_one() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn retired_rack_is_emptied_whenever_its_stateful_set_disappears() {
     let racks = |first: &str| json!([{"name": first}, {"name": "b"}, {"name": "c"}]);
     let moving = TestBench::formed(|spec| spec["topology"]["racks"] = racks("a")).await;
@@ -498,6 +510,7 @@ async fn stopped_node_starts_again_although_the_spec_is_invalid() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn pod_that_has_left_but_is_still_ready_allows_no_eviction() {
     let bench = TestBench::formed(|spec| spec["nodes"] = json!(4)).await;
     let full = bench.world.nodes().id_in("demo-default-1");

@@ -195,6 +195,7 @@ async fn racks_of_two_data_centers_change_one_by_one() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn rack_removal_reverted_keeps_remaining_nodes() {
     let bench = formed(4, &["r1", "r2"]).await;
     bench.world.nodes().moves_stalled = true;
@@ -245,6 +246,7 @@ async fn rack_with_nodes_cannot_change_zone() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn removed_rack_with_members_gets_statefulset_recreated() {
     let bench = formed(4, &["r1", "r2"]).await;
     bench.world.nodes().moves_stalled = true;

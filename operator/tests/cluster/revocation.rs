@@ -44,6 +44,7 @@ fn pending_seconds(run: &OperatorRun) -> Option<String> {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn revocation_takes_one_round_while_kubelet_lags() {
     let bench = TestBench::with_both_sources().await;
     let (leaked, mut run) = (bench.token("shop"), bench.new_run_after(0));
@@ -74,6 +75,7 @@ async fn revocation_takes_one_round_while_kubelet_lags() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn rotation_completes_while_another_user_keeps_changing() {
     let bench = TestBench::with_both_sources().await;
     bench.add_user("busy");
@@ -94,6 +96,7 @@ async fn rotation_completes_while_another_user_keeps_changing() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn revocation_is_not_pending_after_a_grant() {
     let bench = TestBench::with_both_sources().await;
     bench.world.faults().stale_secrets.insert(LAGGING.to_owned());
@@ -107,6 +110,7 @@ async fn revocation_is_not_pending_after_a_grant() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn revocation_proceeds_despite_invalid_label() {
     let bench = TestBench::with_both_sources().await;
     bench.add_user("gone");
@@ -138,6 +142,7 @@ async fn revocation_proceeds_when_other_requests_fail() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn revocation_reports_why_its_write_failed() {
     let bench = TestBench::with_both_sources().await;
     bench.fail("update", "secrets");
@@ -162,6 +167,7 @@ async fn revocation_stays_pending_for_unresponsive_node() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn revocation_stays_pending_while_node_outlives_pod() {
     let bench = TestBench::with_both_sources().await;
     let mut run = bench.new_run_after(0);
@@ -184,6 +190,7 @@ async fn revocation_stays_pending_while_node_outlives_pod() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn revocation_proceeds_when_new_users_overflow_secret() {
     let bench = TestBench::with_both_sources().await;
     let token = bench.token("shop");

@@ -303,6 +303,7 @@ async fn rescheduled_pod_updates_its_machine_in_ring() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn rejected_operation_does_not_block_rollout() {
     let bench = TestBench::formed(|_| {}).await;
     let before = bench.world.nodes().document().unwrap().epoch;
@@ -378,6 +379,7 @@ async fn reinstall_on_retained_volumes_recovers_cluster() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn reinstall_with_fewer_nodes_starts_all_then_shrinks() {
     for (before, after) in [(6, 3), (3, 1)] {
         let sized = |nodes: i32| {
@@ -511,6 +513,7 @@ async fn node_repair_follows_long_absence() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn failed_volume_expansion_blocks_nothing_and_is_revertible() {
     let bench =
         TestBench::formed(|spec| spec["storage"]["storageClassName"] = json!(NON_EXPANDABLE_CLASS))
@@ -538,6 +541,7 @@ async fn failed_volume_expansion_blocks_nothing_and_is_revertible() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn misspelt_field_is_reported_and_blocks_nothing_else() {
     let bench = TestBench::formed(|_| {}).await;
     let pod_uid = |pod: &str| bench.object("pods", pod).unwrap()["metadata"]["uid"].clone();

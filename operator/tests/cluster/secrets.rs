@@ -30,6 +30,7 @@ impl TestBench {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn secret_metadata_follows_spec_and_keeps_foreign_entries() {
     let bench = TestBench::with_both_sources().await;
     let secrets: Vec<String> =
@@ -75,6 +76,7 @@ async fn secret_metadata_follows_spec_and_keeps_foreign_entries() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn orphaned_secrets_are_adopted_and_retained_ones_cannot_be_pruned() {
     let bench = TestBench::with_both_sources().await;
     let secrets: Vec<String> =
@@ -120,6 +122,7 @@ async fn pvcs_follow_the_metadata_of_the_spec_without_a_restart() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn supplied_token_rotates_with_its_secret() {
     let bench = TestBench::with_both_sources().await;
     let (generated, first) = (bench.token("shop"), format!("kv1.shop.{PASSWORD}"));
@@ -151,6 +154,7 @@ async fn supplied_token_rotates_with_its_secret() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn invalid_token_source_changes_nothing_and_leaks_nothing() {
     let bench = TestBench::with_both_sources().await;
     let token = bench.token("shop");
@@ -184,6 +188,7 @@ async fn token_rotates_only_when_revision_rises() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn connection_secret_is_not_blocked_by_duplicate_or_later_bucket() {
     let bench = TestBench::formed(enable_access_control).await;
     for name in ["carts", "twin"] {

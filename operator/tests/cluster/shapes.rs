@@ -77,6 +77,7 @@ fn crash(bench: &TestBench, pods: &[&str]) {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn one_cluster_takes_every_shape() {
     let bench = formed("dc1=1").await;
     for (shape, clients) in [
@@ -95,6 +96,7 @@ async fn one_cluster_takes_every_shape() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn change_survives_a_revert_a_lost_volume_and_a_lost_journal() {
     let changing = formed("dc1=3").await;
     begin_change(&changing, "dc1=3,dc2=3").await;
@@ -123,6 +125,7 @@ async fn numeric_levels_overlap_throughout_a_change() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn blocked_change_is_reported_and_can_be_reverted() {
     let bench = formed("dc1=3").await;
     bench.edit(|spec| set_shape(spec, "dc1=4,dc2=4"));
@@ -141,6 +144,7 @@ async fn blocked_change_is_reported_and_can_be_reverted() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn rack_gets_the_share_of_its_new_weight() {
     let bench = formed("dc1=1").await;
     for (weight, shares) in [(100, [8, 8]), (300, [4, 12]), (100, [8, 8])] {
@@ -189,6 +193,7 @@ async fn annotation_covers_no_later_outage() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn lost_site_is_dropped_or_returns_only_on_empty_volumes() {
     let (bench, site) = (formed("dc1=3,dc2=3").await, ["demo-dc2-0", "demo-dc2-1", "demo-dc2-2"]);
     crash(&bench, &site);

@@ -190,6 +190,7 @@ async fn api_errors_map_to_distinct_reasons() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn missing_pod_monitor_crd_blocks_no_other_step() {
     let bench = TestBench::formed(|_| {}).await;
     bench.edit(|spec| {
@@ -265,6 +266,7 @@ async fn pass_ignores_deleted_and_terminating_clusters() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn foreign_objects_with_required_names_are_left_alone() {
     let bench = TestBench::new();
     let foreign = ["services", "serviceaccounts", "networkpolicies"];
@@ -310,6 +312,7 @@ fn create_foreign_secret(bench: &TestBench) {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn foreign_token_secret_is_mounted_only_once_labelled() {
     let bench = TestBench::new();
     create_foreign_secret(&bench);

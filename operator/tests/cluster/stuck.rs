@@ -13,6 +13,7 @@ fn image(bench: &TestBench, pod: &str) -> Value {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn unschedulable_scale_up_can_be_reverted_during_rollout() {
     let bench = TestBench::formed(|spec| spec["nodes"] = json!(5)).await;
     scale_to(&bench, 6);
@@ -27,6 +28,7 @@ async fn unschedulable_scale_up_can_be_reverted_during_rollout() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn stuck_rollout_does_not_block_join_or_replace() {
     let bench = TestBench::formed(|_| {}).await;
     bench.world.faults().unready.insert("demo-default-2".to_owned());
@@ -46,6 +48,7 @@ async fn stuck_rollout_does_not_block_join_or_replace() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn crashing_member_gets_fixed_spec_while_data_moves() {
     let bench = TestBench::formed(|_| {}).await;
     bench.world.nodes().moves_stalled = true;
@@ -70,6 +73,7 @@ async fn crashing_member_gets_fixed_spec_while_data_moves() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn rollout_waits_while_a_pod_is_unschedulable() {
     let bench = TestBench::formed(|spec| spec["nodes"] = json!(5)).await;
     bench.edit(|spec| {
@@ -86,6 +90,7 @@ async fn rollout_waits_while_a_pod_is_unschedulable() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn unschedulable_pods_run_once_kube_nodes_are_shared() {
     for at_once in [false, true] {
         let bench = TestBench::formed(|spec| spec["nodes"] = json!(5)).await;

@@ -162,6 +162,7 @@ async fn user_changes_apply_without_restart_with_node_down() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn published_token_is_always_accepted_by_every_node() {
     let start = TestBench::formed(enable_access_control).await;
     start.add_user("shop");
@@ -200,6 +201,7 @@ async fn published_token_is_always_accepted_by_every_node() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn replaced_token_works_until_overlap_ends() {
     let bench = TestBench::with_both_sources().await;
     let mut tokens = Vec::new();
@@ -229,6 +231,7 @@ async fn replaced_token_works_until_overlap_ends() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn invalid_access_file_is_reported_and_not_deployed() {
     let start = TestBench::with_both_sources().await;
     let shop = start.token("shop");
@@ -274,6 +277,7 @@ async fn invalid_access_file_is_reported_and_not_deployed() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn access_stays_open_until_all_nodes_have_valid_file() {
     let bench = TestBench::formed(|_| {}).await;
     bench.add_user("shop");
@@ -295,6 +299,7 @@ async fn access_stays_open_until_all_nodes_have_valid_file() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn user_cannot_take_existing_names_or_cross_namespaces() {
     let bench = TestBench::with_both_sources().await;
     bench.put_secret("web-kvasir", "password", "theirs");
@@ -335,6 +340,7 @@ async fn access_is_revoked_even_while_the_cluster_is_paused() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn operator_reads_with_admin_token_and_reports_401() {
     let bench = TestBench::with_both_sources().await;
     bench.write_access_file("users: {anonymous: {cluster: none}}");
@@ -351,6 +357,7 @@ async fn operator_reads_with_admin_token_and_reports_401() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn users_are_not_revoked_when_listing_is_forbidden() {
     let bench = TestBench::with_both_sources().await;
     let failure = crate::api::failure::ApiError::new(403, "Forbidden", "no such Role");
@@ -387,6 +394,7 @@ async fn connection_secret_waits_for_bucket_settings() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long simulation: tests/run slow"]
 async fn cluster_status_change_does_not_reconcile_users() {
     let bench = TestBench::with_both_sources().await;
     let run = kvasir_operator::controller::run(
@@ -405,6 +413,7 @@ async fn cluster_status_change_does_not_reconcile_users() {
 }
 
 #[tokio::test(start_paused = true)]
+#[ignore = "long simulation: tests/run slow"]
 async fn user_that_leaves_is_revoked_without_waiting_for_a_poll() {
     let bench = TestBench::with_both_sources().await;
     let token = bench.token("shop");
@@ -423,6 +432,7 @@ async fn user_that_leaves_is_revoked_without_waiting_for_a_poll() {
 }
 
 #[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
 async fn user_that_arrives_keeps_its_secret_until_the_cluster_is_ready_for_it() {
     let bench = TestBench::with_both_sources().await;
     let (token, url) = (bench.token("shop"), bench.connection_value("shop", "KVASIR_URL"));

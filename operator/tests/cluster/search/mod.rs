@@ -156,14 +156,14 @@ async fn assert_nothing_is_found(default: Range<u64>) {
 }
 
 #[tokio::test]
-async fn first_seeds_make_nothing_worse() {
-    assert_nothing_is_found(0..4).await;
+async fn first_seed_makes_nothing_worse() {
+    assert_nothing_is_found(0..1).await;
 }
 
 #[tokio::test]
 #[ignore = "long simulation: tests/run slow"]
 async fn operator_never_turns_one_problem_into_two() {
-    assert_nothing_is_found(4..36).await;
+    assert_nothing_is_found(1..36).await;
 }
 
 /// Asserts that the search finds a planted bug, and by the check that is meant for it.
