@@ -55,11 +55,6 @@ impl Status {
         steps.into_iter().find_map(|step| step(self))
     }
 
-    /// Whether the cluster's feature level lets it accept a loss, and remove a dead member.
-    pub fn can_abandon(&self) -> bool {
-        self.feature_level.as_ref().is_some_and(|level| !level.current.is_unnamed())
-    }
-
     /// Returns the running operations that recreate a node's replicas, each with that node.
     fn recreating(&self) -> impl Iterator<Item = (NodeId, &OperationStatus)> {
         let running = self.operations.iter().filter(|op| op.state == OperationState::Running);

@@ -3,8 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::operation::loss::Loss;
+
+/// Returns a name as text if it is UTF-8, and as base64 otherwise.
+pub fn text_or_base64(name: &[u8]) -> (Option<&str>, Option<String>) {
+    let text = std::str::from_utf8(name).ok();
+    (text, text.is_none().then(|| BASE64_STANDARD.encode(name)))
+}
 
 const LISTED_MAX: usize = 8;
 

@@ -427,6 +427,7 @@ fn low_file_limit_is_reported_by_dev_and_pgo_build() {
 }
 
 #[test]
+#[ignore = "waits for long: tests/run slow"]
 fn datacenter_lesson_shows_what_survives_with_two_and_three() {
     for (count, read, lock) in [
         ("2", "data center dc2 is unreachable", "TRYAGAIN nothing was stored"),

@@ -87,6 +87,7 @@ fn watch_warns_while_no_owner_responds_and_prints_no_delete() {
 }
 
 #[test]
+#[ignore = "waits for long: tests/run slow"]
 fn watch_prints_the_value_of_a_restored_cluster() {
     run(r#"
         free_ports

@@ -58,6 +58,7 @@ pub fn run_sections(page: &str, headings: &[&str], script: &str) {
 }
 
 #[test]
+#[ignore = "waits for long: tests/run slow"]
 fn lost_volume_messages_include_replace_command() {
     run_procedure(
         "One volume",
@@ -139,18 +140,18 @@ fn snapshots_of_all_volumes_are_trusted() {
 }
 
 #[test]
+#[ignore = "waits for long: tests/run slow"]
 fn lost_majority_is_restored_from_restarted_survivor() {
     run_procedure(
         "Move to a new cluster",
-        r#"export KVASIR_FEATURE_LEVEL_MAX=8; start 1 2 3; kvasir init --nodes 3; fill
+        r#"start 1 2 3; kvasir init --nodes 3; fill
         kvasir backup create rescue
-        lose 2 3; start 2 3; soon says 'next: 2 of 3 members .* -r one'
-        fails 'feature level 9' kvasir ring recover --lost machine-2,machine-3 --yes
+        lose 2 3; start 2 3; soon says 'next: 2 of 3 members .* kvasir ring recover'
         timing_out fails '-r one' kvasir ring apply replace machine-2 --by machine-2 --yes
         timing_out fails '-r one' kvasir backup create rescue
         timing_out fails '-r one' kvasir backup create rescue --server $KVASIR_URL,127.0.0.1:$((BASE+2))
         soon says "ask a member .* $KVASIR_ADMIN_URL" --admin 127.0.0.1:$((BASE+202))
-        says 'next: .* -r one' --admin 127.0.0.1:$((BASE+202)),$KVASIR_ADMIN_URL
+        says 'next: .* kvasir ring recover' --admin 127.0.0.1:$((BASE+202)),$KVASIR_ADMIN_URL
         crash 1; start 1; soon kvasir get orders order/1 -r one
         STEP1
         kvasir backup create rescue -r one --keep 1 2>warning; grep 'recent writes' warning
@@ -254,6 +255,7 @@ fn status_waits_until_a_restarted_node_has_the_writes_that_it_missed() {
 }
 
 #[test]
+#[ignore = "waits for long: tests/run slow"]
 fn status_waits_for_the_repair_of_dropped_hints() {
     run(&format!(
         r#"{NODES} export KVASIR_HANDOFF__HINTS_MAX_AGE=1s

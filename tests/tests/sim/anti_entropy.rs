@@ -63,6 +63,7 @@ async fn diverged_after_deletes(planted: Planted) -> Vec<Violation> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn planted_bug_that_ignores_tombstones_is_detected() {
     assert_eq!(run(diverged_after_deletes(Planted::default())), []);
     let found = run(diverged_after_deletes(Planted::bug(Bug::TombstonesUnseen)));
@@ -302,6 +303,7 @@ async fn cluster_with_returned_node() -> Sim {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn returned_node_is_compared_first_on_shared_partitions() {
     run(async {
         let sim = cluster_with_returned_node().await;

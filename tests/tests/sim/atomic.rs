@@ -104,6 +104,7 @@ async fn write(
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn races_have_one_winner_even_with_node_down() {
     run(async {
         let mut db = cluster(6, &[]).await;
@@ -172,6 +173,7 @@ fn minority_refuses_atomic_commands_but_serves_others() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn increments_count_once_despite_pauses_and_partitions() {
     run(async {
         let db = cluster(3, &[]).await;
@@ -212,6 +214,7 @@ fn increment_with_read_timeout_returns_tryagain() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn owner_crash_stalls_contended_key_under_200_ms() {
     run(async {
         let mut db = cluster(3, &[]).await;

@@ -91,6 +91,7 @@ fn crash_and_partition_lose_no_write() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn same_seed_gives_same_history_and_trace() {
     let (first, first_trace) = run(run_scenario(7));
     let (second, second_trace) = run(run_scenario(7));

@@ -58,6 +58,7 @@ async fn assert_batched(sim: &Sim, client: &RedisClient, up: usize) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn keys_share_frames_with_up_to_two_nodes_down() {
     for up in [6, 5, 4] {
         run(async {
@@ -118,6 +119,7 @@ fn batched_read_handles_read_repair_and_disk_reads() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn hints_are_delivered_in_batches() {
     run(async {
         let (mut sim, client) = form_cluster(Sim::new(533, 3, &[])).await;
@@ -138,6 +140,7 @@ fn hints_are_delivered_in_batches() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn large_values_are_read_through_non_owner() {
     run(async {
         let (_sim, client) = form_cluster(Sim::new(534, 6, &["peer.replies_max_bytes=3MiB"])).await;
@@ -155,6 +158,7 @@ fn large_values_are_read_through_non_owner() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn redis_reads_keep_hedging_after_the_initial_budget() {
     run(async {
         let (sim, client) = form_cluster(Sim::new(535, 3, &[])).await;

@@ -99,6 +99,7 @@ async fn values(db: &Database, path: &str) -> Vec<String> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn long_context_is_abbreviated_for_reads_writes_and_watches() {
     run(async {
         let db = cluster(1, 3, &[]).await;
@@ -141,6 +142,7 @@ fn long_context_is_abbreviated_for_reads_writes_and_watches() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn long_context_does_not_fail_listing_of_diverged_replicas() {
     run(async {
         let db = cluster(2, 3, &[]).await;
@@ -164,6 +166,7 @@ fn long_context_does_not_fail_listing_of_diverged_replicas() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn restore_accepts_keys_beyond_client_limits() {
     run(async {
         let source = cluster(3, 5, &[]).await;
@@ -243,6 +246,7 @@ fn restore_lock_exempts_only_its_holder_and_buckets() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn http_hash_limit_counts_decoded_size_not_json() {
     run(async {
         let db = cluster(6, 3, &["http.value_max_bytes=512KiB", "redis.collection_max_bytes=1MiB"])
@@ -283,6 +287,7 @@ fn http_hash_may_be_as_large_as_a_value() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn listing_page_limit_counts_names_and_metadata() {
     // Only a collection that is not marked as large is listed with metadata for each element.
     assert_pages_of_sets(&["redis.large_collection_bytes=1MiB"], &[7, 5]);

@@ -59,6 +59,7 @@ fn moments() -> impl Iterator<Item = Duration> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn waiters_are_served_in_order_of_arrival_and_of_keys() {
     run(async {
         let db = &cluster(5, &[]).await;
@@ -108,6 +109,7 @@ fn nothing_blocks_in_a_transaction_or_script() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn waiter_wakes_within_a_few_round_trips_of_a_push() {
     run(async {
         let (db, owners, _) = &slow_cluster().await;
@@ -126,6 +128,7 @@ fn waiter_wakes_within_a_few_round_trips_of_a_push() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn items_of_a_client_that_leaves_go_back_with_their_ttl() {
     run(async {
         let (db, _, host) = &slow_cluster().await;
@@ -152,6 +155,7 @@ fn items_of_a_client_that_leaves_go_back_with_their_ttl() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn items_of_a_client_that_leaves_do_not_outlive_a_flush() {
     run(async {
         let (db, owners, host) = &slow_cluster().await;
@@ -199,6 +203,7 @@ fn flush_waits_for_the_pops_of_a_slow_node() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn flush_outlasts_a_stuck_pop_or_fails() {
     // If the members that are down could acknowledge a write, the cluster document cannot take the
     // clear over.
@@ -262,6 +267,7 @@ fn flush_that_the_document_refuses_after_its_deletes_reports_them() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn clients_that_keep_leaving_do_not_starve_a_flush() {
     run(async {
         let (db, owners, _) = &slow_cluster().await;
@@ -314,6 +320,7 @@ fn flush_of_a_small_database_fails_no_pop() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn write_that_a_flush_interrupts_says_so() {
     run(async {
         let (db, owners, host) = &slow_cluster().await;
@@ -337,6 +344,7 @@ fn write_that_a_flush_interrupts_says_so() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn draining_node_finishes_its_pops_and_disconnects_the_rest() {
     run(async {
         let ((mut db, owners, host), mut outcomes) = (slow_cluster().await, BTreeSet::new());
@@ -360,6 +368,7 @@ fn draining_node_finishes_its_pops_and_disconnects_the_rest() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn pop_outlives_one_owner_and_a_restart_of_two() {
     run(async {
         let (mut db, owners, host) = slow_cluster().await;
@@ -389,6 +398,7 @@ fn pop_outlives_one_owner_and_a_restart_of_two() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn pop_loses_nothing_if_its_node_is_cut_off_or_frozen() {
     run(async {
         let (db, owners, other) = &slow_cluster().await;
@@ -472,6 +482,7 @@ fn waiter_outlasts_a_flush_but_not_a_restore() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn backlog_travels_once_to_a_node_that_is_no_owner() {
     run(async {
         for (write, element, pop) in

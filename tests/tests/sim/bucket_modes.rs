@@ -64,6 +64,7 @@ pub async fn owners_and_others(db: &Database, bucket: &str) -> (Vec<usize>, Vec<
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn mode_is_checked_on_the_one_reachable_owner() {
     for (values, status, read) in [(&["milk"][..], 200, 200), (&["milk", "bread"], 409, 300)] {
         run(async {

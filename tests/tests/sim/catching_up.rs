@@ -81,6 +81,7 @@ async fn assert_wait_ends_with_all_keys(sim: &Sim, case: &str) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn wait_outlasts_the_repair_of_writes_whose_hints_were_dropped() {
     for hints in ["hints_max_bytes=1KiB", "hints_max_bytes=0", "hints_max_age=1s"] {
         // With frequent comparisons, one is stuck for the whole outage.
@@ -142,6 +143,7 @@ fn wait_outlasts_writes_that_have_not_failed_yet() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn wait_is_short_in_a_rolling_restart_under_steady_writes() {
     run(async {
         let mut sim = cluster(&[]).await;

@@ -20,6 +20,7 @@ async fn filled_cluster(hosts: usize, settings: &[&str], planted: Planted) -> Da
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn clear_frees_space_and_stale_replica_resurrects_nothing() {
     run(async {
         let mut db = filled_cluster(6, &["storage.flush_age=5s"], Planted::default()).await;
@@ -66,6 +67,7 @@ fn clear_frees_space_and_stale_replica_resurrects_nothing() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn clear_hides_records_before_erasing_them() {
     let read_after_clear = |planted| {
         run(async {
@@ -94,6 +96,7 @@ fn clear_hides_records_before_erasing_them() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn coordinator_that_missed_clear_retries() {
     let read = |planted, atomic: &str| {
         run(async {
@@ -122,6 +125,7 @@ fn coordinator_that_missed_clear_retries() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn clear_keeps_later_sloppy_writes_of_minority() {
     let kept = |planted| {
         run(async {
@@ -174,6 +178,7 @@ fn failed_clear_is_not_applied_by_later_change() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn frequent_clears_do_not_starve_reclaim() {
     run(async {
         let db = filled_cluster(

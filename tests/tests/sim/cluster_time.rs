@@ -91,6 +91,7 @@ pub async fn check_lock(seed: u64, planted: Planted) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn lock_lasts_for_its_ttl_despite_a_minority_of_wrong_clocks() {
     for seed in seeds(0..3) {
         assert_eq!(run(check_lock(seed, Planted::default())), Ok(()), "seed {seed}");
@@ -222,6 +223,7 @@ fn restarted_nodes_with_distant_clocks_wait_for_a_majority_or_a_correction() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn restarted_node_serves_nothing_by_its_own_clock_over_a_slow_link() {
     for lag_ms in [600, 1_100, 2_000] {
         run(async {

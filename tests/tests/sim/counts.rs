@@ -42,6 +42,7 @@ fn info_keyspace_waits_for_distant_members() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn counts_are_exact_on_idle_cluster() {
     run(async {
         let mut db =

@@ -40,6 +40,7 @@ async fn spent_on(db: &Database, key: &str) -> Vec<TimeSpent> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn hot_key_large_key_and_delayed_peer_are_named_among_ordinary_load() {
     run(async {
         let db = &cluster(5, &[]).await;
@@ -125,6 +126,7 @@ fn time_is_charged_to_the_disk_the_peer_the_lease_or_the_queue() {
 
 /// Computing takes no simulated time, so any other time is a wait that was not recorded.
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn no_wait_of_an_ordinary_request_is_unexplained() {
     run(async {
         let db = &cluster(5, &["slow_log.threshold=1ms"]).await;
@@ -209,6 +211,7 @@ fn waiting_on_purpose_is_not_slow_and_the_log_is_bounded() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn largest_keys_follow_changes_and_are_found_again_after_a_restart() {
     run(async {
         let mut db = cluster(3, &["storage.flush_age=5s"]).await;
@@ -236,6 +239,7 @@ fn largest_keys_follow_changes_and_are_found_again_after_a_restart() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn scrub_finds_a_large_key_that_nobody_uses() {
     run(async {
         let mut db = cluster(3, &["storage.flush_age=5s", "repair.scrub_interval=10m"]).await;

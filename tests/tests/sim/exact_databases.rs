@@ -28,6 +28,7 @@ async fn owners_and_others(db: &Database, key: &str) -> (Vec<usize>, Vec<usize>)
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn minority_returns_errors_and_changes_nothing() {
     let replies_in_minority = |planted| {
         run(async {
@@ -67,6 +68,7 @@ fn isolated_owner_refuses_a_set_before_it_stores_it() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn increments_repeat_no_number_with_one_broken_link() {
     let repeats = |planted| {
         run(async {
@@ -120,6 +122,7 @@ fn pairs<const N: usize>(all: [(&str, &str); N]) -> BTreeSet<(String, String)> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn increment_comes_before_or_after_a_concurrent_set() {
     let race = |planted| race_with_increment(planted, ["SET # 5", "INCR #", "GET #"], "SET # 100");
     assert_eq!(race(Planted::default()), pairs([("6", "100"), ("101", "101")]));
@@ -127,6 +130,7 @@ fn increment_comes_before_or_after_a_concurrent_set() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn increment_of_a_field_comes_before_or_after_a_concurrent_flush() {
     let commands = ["HSET # n 5", "HINCRBY # n 1", "HGET # n"];
     let outcomes = race_with_increment(Planted::default(), commands, "FLUSHDB");
@@ -151,6 +155,7 @@ fn stored_sloppy_and_atomic_apply_only_at_local_levels() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn reads_of_other_clients_do_not_count_towards_the_limit_of_a_round() {
     run(async {
         let db = cluster(7, 3, Planted::default()).await;

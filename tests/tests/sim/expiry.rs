@@ -21,6 +21,7 @@ const FAST_RECLAIM: &[&str] = &[
 ];
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn expired_values_are_freed_while_member_is_down() {
     run(async {
         let (mut db, value) =
@@ -149,6 +150,7 @@ fn reuse_during_reclaim((w, atomic): (&str, &str), crashes: bool, planted: Plant
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn expired_key_that_is_reused_while_it_is_erased_holds_only_the_new_write() {
     let merging = ("local_quorum", "conditional");
     for settings in [("local_quorum", "off"), merging, ("quorum", "conditional"), ("quorum", "all")]

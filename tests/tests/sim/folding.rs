@@ -69,6 +69,7 @@ fn increments_of_ended_boots_become_one_entry() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn read_repair_does_not_bring_pruned_rows_back() {
     run(async {
         let database = incremented_in_six_boots(&[]).await;

@@ -47,6 +47,7 @@ fn new_cluster_takes_atomic_writes_once_its_nodes_are_ready() {
 
 /// `kvasir init` returns on these conditions: if it formed the cluster, and if it found it formed.
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn status_says_started_only_once_all_members_are_ready() {
     run(async {
         let mut sim = with_slow_link(1_500, &[]);

@@ -81,6 +81,7 @@ async fn assert_stored_as_assigned(sim: &Sim, hosts: &[usize]) -> u64 {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn handover_frees_disk_space() {
     run(async {
         let mut sim = filled_cluster(1).await;

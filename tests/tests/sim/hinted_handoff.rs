@@ -104,6 +104,7 @@ fn acks(response: &HttpResponse) -> (Vec<NodeId>, Vec<NodeId>) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn sloppy_write_uses_fallback_when_two_owners_are_down() {
     run(async {
         let mut sim = Sim::formed(41, 5, 3, &[]).await;
@@ -155,6 +156,7 @@ fn sloppy_write_uses_fallback_when_two_owners_are_down() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn fallbacks_accept_and_deliver_write_without_any_owner() {
     run(async {
         let sim = Sim::formed(42, 5, 3, &[]).await;
@@ -233,6 +235,7 @@ async fn with_one_down(settings: &[&str], keys: usize) -> (Sim, usize, f64) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn hints_alone_catch_up_a_returned_node() {
     run(async {
         let (sim, delivered, _) = with_one_down(&[], 60).await;
@@ -270,6 +273,7 @@ fn delivered_hint_is_erased_once_disk_has_space() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn hints_stay_below_cap_and_overflow_is_counted() {
     run(async {
         let (sim, delivered, max_hint_bytes) =
@@ -295,6 +299,7 @@ fn expired_hints_are_dropped_and_counted() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn fallback_at_its_cap_refuses_instead_of_acknowledging() {
     run(async {
         let sim = Sim::formed(44, 5, 3, &["handoff.standins_max_bytes=2KiB"]).await;

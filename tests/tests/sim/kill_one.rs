@@ -153,6 +153,7 @@ fn pending_write_reaches_an_owner_that_restarts() {
 
 /// Models a rolling restart of pods that waits only for readiness.
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn restarted_node_counts_toward_quorum_once_ready() {
     run(async {
         // With these seeds, host 0 returns just after the other nodes have failed an attempt to

@@ -43,6 +43,7 @@ pub async fn total(database: &Database, metric: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn concurrent_commands_on_all_nodes_send_and_log_only_changes() {
     run(async {
         let database = &cluster(5, &[]).await;
@@ -135,6 +136,7 @@ fn scan_goes_on_through_any_node_while_the_key_changes() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn pipeline_over_more_keys_than_the_cache_holds_is_served() {
     run(async {
         let database = cluster(5, &["redis.collection_cache_bytes=1MiB"]).await;

@@ -221,6 +221,7 @@ fn large_clock_skew_violates_no_invariant() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn checker_detects_missing_covering_round() {
     for seed in 0..200 {
         let scenario = Scenario { planted: Planted::bug(Bug::OneRound), ..skewed_scenario(seed) };

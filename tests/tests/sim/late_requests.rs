@@ -92,6 +92,7 @@ fn resumed_node_refuses_every_kind_of_waiting_write_and_then_serves() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn stalled_write_does_not_expire_a_key_that_was_extended_meanwhile() {
     run(async {
         let database = &crate::redis_order::cluster(1).await;

@@ -29,6 +29,7 @@ async fn timed(db: &Database, host: usize, command: &str) -> (String, Duration) 
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn commands_on_quiet_keys_take_the_documented_round_trips() {
     run(async {
         // A node that does not own the key needs one more.
@@ -79,6 +80,7 @@ fn lock_race_on_slow_links_has_one_winner_who_knows_it() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn busy_counter_on_slow_links_repeats_no_number() {
     run(async {
         let db = &cluster(3, Planted::default()).await;
@@ -126,6 +128,7 @@ async fn errors_as_hosts_become_slow(hosts: usize, planted: Planted) -> Vec<Stri
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn node_that_suddenly_becomes_slow_still_gets_its_turn_on_busy_keys() {
     for hosts in [3, 5] {
         let errors = |planted| run(errors_as_hosts_become_slow(hosts, planted));
@@ -155,6 +158,7 @@ async fn replies_of_late_joiners(planted: Planted, command: &str) -> Vec<String>
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn request_that_joins_a_batch_late_sees_earlier_plain_writes() {
     for command in ["INCRBY key# 1", "APPEND key# 0"] {
         let replies = |planted| run(replies_of_late_joiners(planted, command));
@@ -166,6 +170,7 @@ fn request_that_joins_a_batch_late_sees_earlier_plain_writes() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn silent_owner_is_avoided_after_its_first_late_response() {
     const FROZEN: usize = 5;
     run(async {
@@ -203,6 +208,7 @@ fn silent_owner_is_avoided_after_its_first_late_response() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn only_writes_already_forwarded_to_a_silent_owner_are_unknown() {
     const INTERVAL_MS: u32 = 5;
     run(async {

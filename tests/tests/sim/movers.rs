@@ -194,6 +194,7 @@ async fn owned_bytes(sim: &Sim, host: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn killed_joiner_resumes_its_transfer() {
     run(async {
         let mut sim = Sim::formed_with_spares(2, (4, 3), Some(2), &["moves.rate=64KiB"]).await;

@@ -137,6 +137,7 @@ fn slow_disks_slow_nodes_and_full_disks() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn disks_of_two_nodes_are_swapped() {
     run_script(112, vec![at(10, 5, Fault::Swap(0, 3))]);
 }

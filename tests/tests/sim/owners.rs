@@ -143,6 +143,7 @@ fn one_stale_owner_proves_no_absence() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn delete_without_a_context_is_refused_where_a_read_is() {
     run(async {
         let (sim, host, seen) = stale_owner_in_a_minority(11).await;
@@ -169,6 +170,7 @@ fn delete_without_a_context_is_refused_where_a_read_is() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn minority_gives_weaker_answers_on_request_and_accepts_writes() {
     run(async {
         let (sim, host, seen) = stale_owner_in_a_minority(8).await;
@@ -228,6 +230,7 @@ fn only_a_redis_database_has_no_last_modified() {
 
 /// Such a node forwards its reads, and the response does not say who took part.
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn node_that_has_left_reports_only_confirmed_absence() {
     run(async {
         let mut sim = Sim::formed_with_spares(10, (5, 5), None, &[]).await;
@@ -400,6 +403,7 @@ fn watch_reports_no_delete_while_handoff_is_pending() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn watch_reports_removals_after_context_is_pruned() {
     run(async {
         let mut sim = Sim::new(6, 3, &["reclaim.generation=1s", "reclaim.pause=1s"]);

@@ -92,6 +92,7 @@ fn checker_detects_expiry_by_own_clock() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn checker_detects_coordinator_context_in_token() {
     assert_bug_detected("coordinator's context", &["lost", "stale"], Bug::CoordinatorToken);
 }
@@ -166,6 +167,7 @@ fn checker_detects_fallback_replica_dropped_at_cap() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn checker_detects_not_found_from_fallback_replicas() {
     assert_detected("not found on the word of fallback replicas", &["stale"], |seed| Scenario {
         planted: Planted::bug(Bug::TrustFallbacks),

@@ -67,6 +67,7 @@ fn new_cluster_has_documented_defaults() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn all_operations_work_immediately_after_owner_crash() {
     run(async {
         let mut db = cluster(5, &[]).await;

@@ -117,6 +117,7 @@ fn messages_arrive_once_subscription_is_confirmed() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn network_faults_neither_duplicate_nor_reorder_messages() {
     for seed in 0..4 {
         run(async {
@@ -207,6 +208,7 @@ fn unreachable_node_delays_publishers_once_and_counts_losses() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn pubsub_reaches_subscriber_on_restarted_node() {
     for seed in 0..4 {
         run(async {

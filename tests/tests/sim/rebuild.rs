@@ -461,6 +461,7 @@ async fn resurrected_reads(planted: Planted) -> usize {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn floor_prevents_resurrection_from_rolled_back_volume() {
     assert_eq!(run(resurrected_reads(Planted::default())), 0);
     let found = run(resurrected_reads(Planted::bug(Bug::FloorUnseen)));

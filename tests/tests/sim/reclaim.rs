@@ -175,6 +175,7 @@ async fn sum_reclaim_metric(sim: &Sim, hosts: usize, name: &str) -> usize {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn backlog_grows_during_outage_and_drains_without_writes() {
     run(async {
         // The memtable has its default size, so only its age flushes it.
@@ -221,6 +222,7 @@ fn backlog_grows_during_outage_and_drains_without_writes() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn pending_batch_keeps_a_newer_tombstone() {
     run(async {
         let sim = Sim::formed(
@@ -420,6 +422,7 @@ async fn resurrected_by_paused_fallback(planted: Planted) -> usize {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn early_tombstone_erasure_is_detected() {
     let resurrected = |planted: Planted| -> usize { run(resurrected_by_paused_fallback(planted)) };
     assert_eq!(resurrected(Planted::default()), 0);

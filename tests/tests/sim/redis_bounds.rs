@@ -118,6 +118,7 @@ fn reply_limit_of_an_atomic_transaction_stores_nothing() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn reply_limit_fails_only_the_later_reads_of_a_large_set() {
     run(async {
         let (sim, client) = cluster(&[]).await;
@@ -132,6 +133,7 @@ fn reply_limit_fails_only_the_later_reads_of_a_large_set() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn large_atomic_writes_wait_for_memory_and_take_effect_once() {
     run(async {
         let (_sim, client) = cluster(&[]).await;
@@ -149,6 +151,7 @@ fn large_atomic_writes_wait_for_memory_and_take_effect_once() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn pattern_limit_refuses_costly_but_not_long_patterns() {
     run(async {
         let (_sim, client) = cluster(&[]).await;

@@ -20,6 +20,7 @@ async fn refusals(database: &Database, labels: &str) -> f64 {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn flush_that_deleted_keys_never_returns_tryagain() {
     run(async {
         let database = cluster(1).await;

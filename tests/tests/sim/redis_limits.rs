@@ -25,6 +25,7 @@ fn words(line: &str) -> Vec<Bytes> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn transaction_may_outlast_timeout_and_cursors_fit_floats() {
     run(async {
         let sim = cluster(&["http.timeout=500ms", "http.timeout_max=500ms"]).await;

@@ -127,6 +127,7 @@ fn lists_and_sorted_sets_are_read_over_http_and_restored() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn collection_limit_is_a_setting_for_every_type() {
     for (setting, fits) in [("2MiB", 1_500_000), ("1KiB", 600)] {
         run(async {

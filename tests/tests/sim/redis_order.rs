@@ -26,6 +26,7 @@ async fn send(database: &Database, host: usize, commands: &str, in_transaction: 
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn order_keeps_updates_under_a_pipelined_lock() {
     for in_transaction in [false, true] {
         run(async {
@@ -51,6 +52,7 @@ fn order_keeps_updates_under_a_pipelined_lock() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn order_never_shows_a_later_write_without_the_earlier_ones() {
     let unlock = "EVAL return(redis.call('SET',KEYS[1],1)) 1 flag#";
     // Each case has an earlier command, the number of keys that it is sent for, and a later

@@ -26,6 +26,7 @@ fn ok() -> Reply {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn racing_renames_keep_a_key_and_have_one_winner() {
     run(async {
         let sim = cluster(1).await;
@@ -81,6 +82,7 @@ fn rename_keeps_concurrent_write_in_one_key() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn interrupted_rename_reply_matches_its_effect() {
     run(async {
         let (sim, mut outcomes) = (cluster(3).await, std::collections::BTreeSet::new());

@@ -15,6 +15,7 @@ use crate::redis_order::cluster;
 const NO_KEY: &str = "-ERR no such key";
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn rename_and_delete_are_serialized() {
     run(async {
         let (database, mut deleted) = (cluster(1).await, 0);
@@ -38,6 +39,7 @@ fn rename_and_delete_are_serialized() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn renames_of_same_keys_are_serializable() {
     run(async {
         let database = &cluster(2).await;
@@ -65,6 +67,7 @@ fn renames_of_same_keys_are_serializable() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn rename_of_a_busy_counter_leaves_each_count_in_one_key() {
     let script = "EVAL return(redis.call('HINCRBY',KEYS[1],'hits',1)) 1 k";
     run(async {
@@ -97,6 +100,7 @@ fn rename_of_a_busy_counter_leaves_each_count_in_one_key() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn rename_succeeds_while_either_key_is_set_continuously() {
     run(async {
         let database = &cluster(4).await;
@@ -124,6 +128,7 @@ fn rename_succeeds_while_either_key_is_set_continuously() {
 /// A `RENAME` or `COPY` is paused at each of its steps, for longer than its leases on the keys
 /// last, while another client renames the same key.
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn rename_that_stalls_never_replaces_a_newer_copy() {
     run(async {
         let (database, mut overtaken) = (&cluster(5).await, 0);

@@ -42,6 +42,7 @@ async fn keys_on(sim: &Sim, host: usize) -> u64 {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn no_request_fails_and_removed_replicas_are_erased() {
     run(async {
         // Without anti-entropy, only the operations can bring the keys to their new owners.

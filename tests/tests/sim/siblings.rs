@@ -51,6 +51,7 @@ fn blind_writes_stop_before_record_outgrows_replication() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn expired_values_count_toward_sibling_limit() {
     run(async {
         let sim = Sim::formed(22, 3, 3, &[]).await;

@@ -44,6 +44,7 @@ async fn with_earlier_value(seed: u64, sloppy: bool) -> (Sim, RedisClient) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn later_set_wins_despite_concurrent_set() {
     for seed in 0..20 {
         run(async {

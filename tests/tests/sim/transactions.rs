@@ -19,6 +19,7 @@ async fn send(database: &Database, host: usize, commands: &str) -> String {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn transaction_deletes_no_push_that_it_has_not_returned() {
     run(async {
         let database = &cluster(1).await;
@@ -64,6 +65,7 @@ fn plain_set_comes_before_or_after_a_transaction_with_a_copy() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn crash_during_a_swap_loses_neither_value() {
     run(async {
         let (mut database, mut outcomes) = (cluster(3).await, BTreeSet::new());

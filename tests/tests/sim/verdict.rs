@@ -104,6 +104,7 @@ fn verdict_matches_requests_on_small_clusters() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn verdict_matches_requests_on_twelve_nodes() {
     assert_eq!(run(verdicts(5, 12))[..3], [Verdict::Safe, Verdict::Degraded, Verdict::Degraded]);
 }

@@ -65,6 +65,7 @@ async fn expect_notification<T>(
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn watch_reports_write_delete_and_clear_without_polling() {
     run(async {
         let mut sim = Sim::formed(1, 6, 3, &[]).await;
@@ -173,6 +174,7 @@ async fn assert_all_notified(sim: &mut Sim, disruption: impl AsyncFnOnce(&mut Si
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn watchers_register_again_when_all_owners_have_restarted() {
     run(async {
         let mut sim = Sim::formed(3, 6, 3, &[]).await;
@@ -189,6 +191,7 @@ fn watchers_register_again_when_all_owners_have_restarted() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn watchers_follow_a_partition_to_its_new_owners() {
     run(async {
         let mut sim = Sim::new(4, 4, &[]);
@@ -208,6 +211,7 @@ fn watchers_follow_a_partition_to_its_new_owners() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn watch_is_monotonic_and_converges_on_lossy_network() {
     run(async {
         let (sim, path) = (Sim::formed(5, 5, 3, &[]).await, "/v1/kv/b/k");

@@ -409,9 +409,10 @@ const OPERATOR: &[ImportRule] = &[
     ("certificates", &["crd"]),
     ("access", &["certificates", "crd"]),
     ("snapshot", &["access", "certificates", "crd"]),
-    ("render", &["access", "certificates", "crd", "snapshot"]),
+    ("migrate", &["certificates", "crd"]),
+    ("render", &["access", "certificates", "crd", "migrate", "snapshot"]),
     ("planted", &[]),
-    ("plan", &["access", "certificates", "crd", "snapshot", "render", "planted"]),
+    ("plan", &["access", "certificates", "crd", "migrate", "snapshot", "render", "planted"]),
     ("node_admin", &[]),
     ("observe", &["access", "certificates", "crd", "snapshot", "render", "node_admin"]),
     (
@@ -422,7 +423,10 @@ const OPERATOR: &[ImportRule] = &[
     ("metrics", &[]),
     ("lease", &[]),
     ("server", &["metrics"]),
-    ("reconcile", &["access", "crd", "snapshot", "plan", "observe", "apply", "events", "metrics"]),
+    (
+        "reconcile",
+        &["access", "crd", "migrate", "snapshot", "plan", "observe", "apply", "events", "metrics"],
+    ),
     (
         "controller",
         &["crd", "snapshot", "render", "plan", "observe", "apply", "metrics", "reconcile"],

@@ -17,7 +17,6 @@ use crate::failure::{Exit, Failure};
 use crate::output::{self, Format};
 use crate::{AdminTarget, duration};
 
-pub const DEFAULT_NAME: &str = "kvasir";
 const DEFAULT_REPLICAS: u32 = 3;
 /// Without `--nodes`, the node count must be stable for this long, so that gossip can find all
 /// nodes.
@@ -237,7 +236,7 @@ impl Init {
             }
         }
         Ok(InitRequest {
-            cluster_name: self.name.as_deref().unwrap_or(DEFAULT_NAME).to_owned(),
+            cluster_name: self.name.as_deref().unwrap_or(InitRequest::DEFAULT_NAME).to_owned(),
             replication,
             partition_bits: None,
             nodes: up.iter().map(|node| node.id.to_string()).collect(),
@@ -254,7 +253,7 @@ impl Init {
     /// Like [`Self::check_formed`], but also for the settings that the arguments leave out.
     fn check_defaults_too(&self, cluster: &ClusterStatus, status: &Status) -> Result<(), Failure> {
         let mut explicit = self.clone();
-        explicit.name.get_or_insert_with(|| DEFAULT_NAME.to_owned());
+        explicit.name.get_or_insert_with(|| InitRequest::DEFAULT_NAME.to_owned());
         explicit.replicas.insert(0, (None, DEFAULT_REPLICAS));
         explicit.r.get_or_insert(ConsistencyLevel::Quorum);
         explicit.w.get_or_insert(ConsistencyLevel::Quorum);

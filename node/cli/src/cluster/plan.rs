@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use clap::{Args, ValueEnum};
 use hyper::Method;
-use kvasir_admin_api::advice::LOST_MAJORITY;
 use kvasir_admin_api::{
     DocumentResponse, FewestMachines, NodeStatus, OperationKind, OperationPlan, OperationRequest,
     RiskLevel, Status, routes,
@@ -171,11 +170,6 @@ pub(super) fn request(
              the old volume is lost, use `{}`",
             short_id(pair.lost),
             pair.command()
-        );
-    }
-    if change.kind == Kind::Replace && !status.can_abandon() && status.is_beyond_replacement() {
-        eprintln!(
-            "warning: the replace may not finish until other members return; {LOST_MAJORITY}"
         );
     }
     let (kind, node, replaces) = match change.kind {

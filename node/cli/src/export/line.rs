@@ -42,7 +42,7 @@ struct ExportValue {
 
 /// Encodes a key as one line, including the newline. Fails if the listing contains invalid data.
 pub fn encode(listed: &ListedKey) -> Result<Vec<u8>, Failure> {
-    let (key, key_b64) = text_or_base64(listed.key()?);
+    let (key, key_b64) = compact_text(listed.key()?);
     let (bucket, bucket_b64) = (listed.bucket.clone(), listed.bucket_b64.clone());
     let mut values = listed.values.iter().map(export_value).collect::<Result<Vec<_>, _>>()?;
     let contents = match (values.len(), values.pop()) {
@@ -64,7 +64,7 @@ pub fn encode(listed: &ListedKey) -> Result<Vec<u8>, Failure> {
 }
 
 fn export_value(value: &ListedValue) -> Result<ExportValue, Failure> {
-    let (text, base64) = text_or_base64(value.bytes()?);
+    let (text, base64) = compact_text(value.bytes()?);
     let (content_type, expires_ms) = (value.content_type.clone(), value.expires_ms);
     Ok(ExportValue { value: text, value_b64: base64, content_type, expires_ms })
 }
@@ -72,7 +72,7 @@ fn export_value(value: &ListedValue) -> Result<ExportValue, Failure> {
 /// Returns the bytes as text, or as base64 if they are not UTF-8 or JSON escaping would more than
 /// double them. Escaping takes up to six bytes per control character, which could make the line too
 /// long to import.
-fn text_or_base64(bytes: Vec<u8>) -> (Option<String>, Option<String>) {
+fn compact_text(bytes: Vec<u8>) -> (Option<String>, Option<String>) {
     let escaped = |byte: &u8| match byte {
         b'"' | b'\\' | b'\n' | b'\r' | b'\t' | 0x08 | 0x0c => 2,
         0..=0x1f => 6,

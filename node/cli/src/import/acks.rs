@@ -8,9 +8,8 @@ use std::io::{BufWriter, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use kvasir_admin_api::text::text_or_base64;
 use serde::Serialize;
 
 use crate::failure::Failure;
@@ -65,12 +64,6 @@ impl AcksFile {
     pub fn flush(&mut self) -> Result<(), Failure> {
         self.file.flush().map_err(|error| unwritable(&self.path, &error))
     }
-}
-
-/// Returns a name as text if it is UTF-8, and as base64 otherwise.
-pub fn text_or_base64(name: &[u8]) -> (Option<&str>, Option<String>) {
-    let text = std::str::from_utf8(name).ok();
-    (text, text.is_none().then(|| STANDARD.encode(name)))
 }
 
 fn unwritable(path: &Path, error: &std::io::Error) -> Failure {

@@ -97,6 +97,7 @@ proptest! {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn random_histories_reload_and_catch_up_exactly() {
     let (mut caught_up, mut lists) = (0, 0);
     for seed in 0..60 {

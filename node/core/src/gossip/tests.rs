@@ -31,6 +31,7 @@ fn membership_converges_in_logarithmic_time() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn crash_is_detected_by_all_within_bound() {
     for (size, bound) in [(3, 12), (5, 12), (50, 14), (200, 15)] {
         let mut net = Network::formed(7, size, GossipConfig::default());

@@ -135,6 +135,7 @@ mod tests {
     }
 
     #[test]
+    #[ignore = "takes long: tests/run slow"]
     fn folds_change_no_reply() {
         let mut removed = 0;
         for seed in 0..300 {

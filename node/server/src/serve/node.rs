@@ -11,7 +11,7 @@ use std::time::Duration;
 use kvasir_core::gossip::{Addresses, Gossip, GossipConfig, Labels, LocalNode};
 use kvasir_core::hinted_handoff::{ByteCap, ByteRateLimiter};
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{FeatureLevel, Handovers, LevelSupport};
+use kvasir_core::ring::Handovers;
 use kvasir_core::version::DotAllocator;
 use kvasir_storage::meta::TEMPORARY_SUFFIX;
 use kvasir_storage::{Disk, NoObserver, OpenError, Store};
@@ -20,8 +20,7 @@ use rand::{Rng, SeedableRng};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::upgrade::SkippedUpgrade;
-use super::{access_file, background, memory, packing};
+use super::{access_file, background, memory, packing, upgrade};
 use crate::background::{AntiEntropyState, streaming};
 use crate::backpressure::Pressure;
 use crate::cluster::ControlInbox;
@@ -101,7 +100,7 @@ pub enum StartError {
     )]
     Listen { address: String, error: std::io::Error },
     #[error("{0}")]
-    Upgrade(#[from] SkippedUpgrade),
+    Upgrade(#[from] upgrade::SkippedUpgrade),
     #[error("--single-node: {0}")]
     SingleNode(String),
     #[error("gossip: {0}")]
@@ -332,13 +331,7 @@ pub fn control(
         fetching: RefCell::default(),
         skipped_document: Cell::new(None),
         awaits_era: Cell::new(false),
-        level_support: LevelSupport {
-            supported: FeatureLevel::LATEST,
-            held: config
-                .node
-                .feature_level_max
-                .map(|level| FeatureLevel(level).max(FeatureLevel::OLDEST)),
-        },
+        level_support: upgrade::level_support(config),
         member_levels: RefCell::default(),
         rng: RefCell::new(SmallRng::seed_from_u64(world.seed ^ 0xc0)),
         started: Instant::now(),

@@ -8,12 +8,11 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{FeatureLevel, SealedDocument};
+use kvasir_core::ring::{FeatureLevel, LevelSupport, SealedDocument};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::time::{Instant, timeout_at};
 
-use super::node::StartError;
 use crate::cluster::{feature_level, identity};
 use crate::config::Config;
 use crate::edge::bounds;
@@ -40,17 +39,24 @@ pub enum SkippedUpgrade {
     OlderSeed(String),
 }
 
-pub(super) async fn check(config: &Config, world: &World) -> Result<(), StartError> {
+/// Returns the levels that this node confirms. A hold below the oldest level holds that one.
+pub(super) fn level_support(config: &Config) -> LevelSupport {
+    let held =
+        config.node.feature_level_max.map(|level| FeatureLevel(level).max(FeatureLevel::OLDEST));
+    LevelSupport { supported: FeatureLevel::LATEST, held }
+}
+
+pub(super) async fn check(config: &Config, world: &World) -> Result<(), SkippedUpgrade> {
     // Opening the volume reports a file that cannot be read.
     let stored = identity::stored_document(&*world.disk, &config.node.data_dir).ok().flatten();
     let Some(document) = stored.filter(|stored| stored.feature_level < FeatureLevel::OLDEST) else {
         return Ok(());
     };
     if config.node.feature_level_max.is_some_and(|level| level < FeatureLevel::OLDEST.0) {
-        return Err(SkippedUpgrade::Held.into());
+        return Err(SkippedUpgrade::Held);
     }
     match older_seed(config, world, &document).await {
-        Some(seed) => Err(SkippedUpgrade::OlderSeed(seed).into()),
+        Some(seed) => Err(SkippedUpgrade::OlderSeed(seed)),
         None => Ok(()),
     }
 }

@@ -166,6 +166,7 @@ impl Model for Eras {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn recoveries_that_share_a_survivor_have_one_history() {
     for survivors in [[&[0, 1][..], &[1, 2]], [&[0, 1], &[0, 1]], [&[0, 1, 2], &[1, 2]]] {
         let verdict = search(&Eras::new(survivors, Mutation::None), 2_000_000);

@@ -203,6 +203,7 @@ const SCRIPTS: [&str; 9] = [
 ];
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn freeing_changes_no_quorum_read() {
     for (script, rule) in
         SCRIPTS.into_iter().flat_map(|first| [(first, Rule::Production), (first, Rule::NoTimeline)])

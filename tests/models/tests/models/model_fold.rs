@@ -229,6 +229,7 @@ fn folding_changes_no_number_if_all_increments_are_late() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn folding_needs_each_of_its_rules() {
     use Rule::*;
     for rule in [

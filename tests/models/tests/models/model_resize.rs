@@ -276,6 +276,7 @@ const REMOVE_SITE: &str = "ABCdef>ABCde>ABCd>ABC";
 const LOSE_SITE: &str = "ABCdef!ABC";
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn resizes_and_recoveries_keep_every_quorum_write() {
     for chain in [
         GROW,
@@ -292,6 +293,7 @@ fn resizes_and_recoveries_keep_every_quorum_write() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn other_levels_keep_their_guarantees() {
     for (chain, levels) in [
         (REMOVE_SITE, (LocalQuorum, LocalQuorum)),

@@ -73,6 +73,7 @@ fn local_read_stays_in_its_data_center() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn slow_or_dead_forwarder_fails_no_write() {
     run(async {
         let mut sim = three_nodes_per_center(6, &[]).await;

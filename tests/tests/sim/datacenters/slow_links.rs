@@ -92,6 +92,7 @@ fn commands_take_the_documented_round_trips_between_data_centers() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn hints_cross_a_slow_link_in_large_batches() {
     run(async {
         let db = cluster(2, (2, 2, 1), LONG_ROUND_TRIP).await;
@@ -129,6 +130,7 @@ async fn push_from(db: &Database, hosts: &[usize], key: &str) -> Duration {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn busy_list_across_data_centers_takes_every_push_once() {
     for layout in [(6, 2, 3), (8, 2, 3), (6, 3, 2)] {
         run(async {

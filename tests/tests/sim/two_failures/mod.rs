@@ -123,6 +123,7 @@ fn two_sites_alone_survive_any_fault_and_the_loss_of_one() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn witness_and_another_node_are_replaced() {
     run(survive(1, WITH_WITNESS, [(LostVolume, 0), (LostSite, 6)]));
 }
@@ -140,6 +141,7 @@ fn witness_cannot_leave_while_a_site_is_down() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn corrupted_replicas_keep_the_writes_that_only_they_have() {
     run(async {
         let mut world =
@@ -163,6 +165,7 @@ fn corrupted_replicas_keep_the_writes_that_only_they_have() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn replacement_takes_its_data_once_and_from_nearby() {
     run(async {
         let mut world = World::new(1, WITH_WITNESS, &[]).await;
@@ -181,6 +184,7 @@ fn replacement_takes_its_data_once_and_from_nearby() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn replacement_fetches_the_writes_that_it_missed_while_being_fenced() {
     run(async {
         let mut world = World::new(1, WITH_WITNESS, &["repair.interval=1h"]).await;

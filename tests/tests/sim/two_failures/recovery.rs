@@ -169,6 +169,7 @@ fn replace_that_loses_its_new_volume_is_ended() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn snapshots_of_all_volumes_come_back_with_one_command() {
     for seed in seeds(1..2) {
         run(async {

@@ -129,6 +129,7 @@ fn restore_starts_over_after_a_recovery() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn restore_starts_over_after_an_accepted_loss() {
     for is_resumed in [false, true] {
         run(restore_across_loss(2, is_resumed));

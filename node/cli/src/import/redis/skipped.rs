@@ -5,11 +5,11 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
+use kvasir_admin_api::text::text_or_base64;
 use serde::{Deserialize, Serialize};
 
 use super::features::GeohashKeys;
 use crate::failure::Failure;
-use crate::import::acks::text_or_base64;
 use crate::overwrite;
 use crate::state_file::PRIVATE_MODE;
 

@@ -162,6 +162,7 @@ fn probe_relays_are_bounded_and_expire() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn message_loss_of_30_percent_marks_no_member_down() {
     for (seed, size) in [(1, 3), (2, 3), (3, 5), (4, 12), (5, 50)] {
         let mut net = Network::formed(seed, size, GossipConfig::default());
@@ -177,6 +178,7 @@ fn message_loss_of_30_percent_marks_no_member_down() {
 
 /// When message loss is too high for phi alone, probes keep live members from being marked down.
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn probes_prevent_false_deaths() {
     let deaths = |probe_helpers| -> usize {
         let config = GossipConfig { probe_helpers, fanout: 1, ..GossipConfig::default() };
@@ -195,6 +197,7 @@ fn probes_prevent_false_deaths() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn large_cluster_converges_with_partial_lists() {
     let config = GossipConfig { rows_max: 64, ..GossipConfig::default() };
     let mut net = Network::formed(53, 200, config);

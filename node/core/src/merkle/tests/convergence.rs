@@ -267,6 +267,7 @@ proptest! {
     /// For any data, tree depths and page size, one exchange leaves both replicas with the merged
     /// data and repairs exactly the differing keys. A second exchange takes one request.
     #[test]
+    #[ignore = "takes long: tests/run slow"]
     fn exchange_converges_two_replicas(
         writes in writes(), deeper in (0..4_u8, 0..4_u8), page in 1..2_000_usize, digests in 1..9_usize,
         unverified in any::<bool>(),
@@ -384,6 +385,7 @@ fn exchange_rejects_mismatched_replies() {
 /// Measures the bytes sent for 100 differing keys, 100 missing keys and 100 keys with an extra
 /// sibling. The design goal is for a million keys, which `KVASIR_MERKLE_KEYS=1000000` selects.
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn exchange_of_300_differences_sends_few_bytes() {
     let keys = std::env::var("KVASIR_MERKLE_KEYS").ok().and_then(|n| n.parse().ok());
     let keys: u32 = keys.unwrap_or(100_000);

@@ -53,6 +53,7 @@ proptest! {
     /// After any history, verified subtrees match the model, and all subtrees do once the
     /// unverified chunks are rebuilt.
     #[test]
+    #[ignore = "takes long: tests/run slow"]
     fn tree_sums_match_model(ops in prop::collection::vec(op(), 0..200), deeper in 0..3_u8) {
         let (mut tree, mut keys) = (MerkleTree::new(BITS_MIN + deeper), BTreeMap::new());
         for op in ops {
@@ -101,6 +102,7 @@ proptest! {
     /// A deeper checkpoint folds into a shallower tree. A checkpoint that is truncated, too
     /// shallow or hashed with another secret restores as unverified.
     #[test]
+    #[ignore = "takes long: tests/run slow"]
     fn checkpoint_folds_or_restores_as_unverified(
         values in prop::collection::btree_map(any::<u64>(), 1..u64::MAX, 0..600), at in any::<prop::sample::Index>(),
     ) {

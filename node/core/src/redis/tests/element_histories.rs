@@ -192,6 +192,7 @@ fn check_members(seed: u64, mutation: Mutation) -> Result<(), String> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn histories_pass_and_every_mutation_is_caught() {
     for (seed, check) in (0..2_000)
         .flat_map(|seed| [(seed, check_counter as fn(u64, Mutation) -> _), (seed, check_members)])

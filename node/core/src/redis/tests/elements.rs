@@ -111,6 +111,7 @@ fn any_element_command() -> impl Strategy<Value = KeyCommand> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1_000, ..ProptestConfig::default() })]
     #[test]
+    #[ignore = "takes long: tests/run slow"]
     fn sequential_commands_behave_like_a_single_replica(
         requests in prop::collection::vec(
             (0_usize..3, prop::collection::vec(any_element_command(), 1..4), 0_u64..9, any::<usize>(), 0..20_u64), 1..25)

@@ -10,6 +10,7 @@ fn increment(member: u64) -> KeyCommand {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn each_counter_keeps_one_run_beyond_the_lanes_of_an_actor() {
     let counter = |number: u32| Counter {
         field: Some(number.to_string().into()),

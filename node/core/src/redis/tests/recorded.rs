@@ -21,6 +21,7 @@ fn run(
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn kept_indexes_give_the_recorded_replies_and_records() {
     let mut digest = Xxh3::new();
     for seed in 0..500 {

@@ -44,6 +44,7 @@ proptest! {
     }
 
     #[test]
+    #[ignore = "takes long: tests/run slow"]
     fn merge_laws_and_encoding_hold(a in any_redis_set(), b in any_redis_set(), c in any_redis_set(), variants in any::<[(bool, bool); 3]>()) {
         let [a, b, c] = [(a, variants[0]), (b, variants[1]), (c, variants[2])].map(|(mut set, (free, cleared))| {
             set.free_expired(if free { 5_000 } else { 0 });

@@ -31,6 +31,7 @@ fn every_small_set() -> Vec<SiblingSet> {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn merge_laws_hold_for_every_three_small_sets() {
     let sets = every_small_set();
     assert_eq!(sets.len(), 81);

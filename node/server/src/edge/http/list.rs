@@ -17,6 +17,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderValue};
 use hyper::{HeaderMap, Response, StatusCode};
+use kvasir_admin_api::text::text_or_base64;
 use kvasir_core::merkle::{Subtree, step_pause_ms};
 use kvasir_core::version::Group;
 use serde::Serialize;
@@ -290,12 +291,6 @@ struct PageJson<'a> {
 #[derive(Serialize)]
 struct ErrorLine<'a> {
     error: &'a kvasir_admin_api::Problem,
-}
-
-/// Returns a name as text if it is UTF-8, and as base64 otherwise.
-fn text_or_base64(name: &Bytes) -> (Option<&str>, Option<String>) {
-    let text = std::str::from_utf8(name).ok();
-    (text, text.is_none().then(|| STANDARD.encode(name)))
 }
 
 fn key<'a>(page: &ListPage, listed: &'a ListedKey) -> KeyJson<'a> {

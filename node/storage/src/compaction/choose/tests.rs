@@ -351,6 +351,7 @@ fn spread(key: u32) -> u32 {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn amplification_is_bounded_for_each_workload() {
     let mut rng = Rng(42);
 
@@ -397,6 +398,7 @@ fn amplification_is_bounded_for_each_workload() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn write_amplification_is_bounded_at_every_store_size() {
     let (mut rng, base_keys) = (Rng(7), (200 * KIB / ENTRY_BYTES) as u32);
     for (times, limit) in [(1, 2.0), (3, 3.8), (9, 8.0), (30, 10.4), (90, 14.0)] {

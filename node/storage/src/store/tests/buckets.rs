@@ -23,6 +23,7 @@ fn scan(rig: &Rig, bucket: &str, from: &TableKey, to: Option<&TableKey>) -> (Map
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn bucket_scan_equals_filtered_scan() {
     // Hash distributions: uniform, crowded at either end of the ring, clustered, and colliding.
     let distributions: [fn(u64) -> u64; 5] =

@@ -141,6 +141,7 @@ fn crash_sweep(skip: Option<&str>, stride: usize, recrash: bool) -> Result<usize
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn crash_at_any_call_loses_no_acknowledged_write() {
     let images = crash_sweep(None, 2, false).unwrap();
 

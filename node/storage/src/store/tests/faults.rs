@@ -32,6 +32,7 @@ fn assert_contains(found: &Map, acknowledged: &Map, context: &str) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn transient_fault_loses_no_acknowledged_write() {
     for error in [io::ErrorKind::Other, io::ErrorKind::StorageFull] {
         for nth in 1.. {
@@ -180,6 +181,7 @@ fn read_error_is_never_reported_as_absent() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn bit_flip_is_never_returned_as_data() {
     let rig = Rig::new(StoreOptions { memtable_bytes: 6_000, ..tiny_options() });
     for number in 0..40 {

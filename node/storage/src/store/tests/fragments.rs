@@ -110,9 +110,10 @@ fn fragment_after_a_corrupt_log_record_is_not_applied() {
     let rig = Rig::new(StoreOptions::new(DIR));
     (0..4).for_each(|content| rig.append(1, content));
     let disk = rig.disk.image(Crash::KeepAll, 0);
-    // The first fragment starts a segment of a newer version.
-    let [_, segment] = &files(&disk, "log")[..] else { panic!("not two segments") };
-    disk.flip_bit(segment, 70, 1);
+    let [segment] = &files(&disk, "log")[..] else { panic!("not one segment") };
+    let (log, second) = (disk.content(segment).unwrap(), fragment(1));
+    let at = memchr::memmem::find(&log, &second).expect("the first fragment is in the log");
+    disk.flip_bit(segment, at as u64, 1);
     assert_eq!(crate::salvage(Path::new(DIR), Arc::new(disk.clone()), true).unwrap().missing, 3);
     assert_eq!(Rig::open(disk, StoreOptions::new(DIR)).unwrap().load(1), Ok(Some(fragment(0))));
 }

@@ -257,6 +257,7 @@ fn explore(attempts: [usize; 2], mutation: Mutation) -> Verdict {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn paxos_keeps_chosen_values_when_one_proposer_retries() {
     assert!(explore([2, 1], Mutation::None).is_complete());
 }

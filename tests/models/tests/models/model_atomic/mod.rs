@@ -92,6 +92,7 @@ fn assert_reached(counts: &Counts, events: &[&str]) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn atomic_commands_are_linearizable() {
     let counts = check_families(ATOMIC_ONLY, 0..QUICK_HISTORIES);
     assert_reached(&counts, &["unknown", "promise evicted", "receipt forgotten", "disk lost"]);
@@ -99,12 +100,14 @@ fn atomic_commands_are_linearizable() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn plain_reads_and_overwrites_are_linearizable_with_atomic_commands() {
     let counts = check_families(WITH_OVERWRITES, 0..QUICK_HISTORIES);
     assert_reached(&counts, &["SET outranked", "fallback write", "window skipped", "erased"]);
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn merging_writes_are_neither_lost_nor_applied_twice() {
     assert_reached(
         &check_families(WITH_MERGES, 0..QUICK_HISTORIES),
@@ -113,6 +116,7 @@ fn merging_writes_are_neither_lost_nor_applied_twice() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn commands_are_linearizable_while_the_number_of_owners_changes() {
     let counts = check_families(rules::WITH_RESIZES, 0..QUICK_HISTORIES);
     assert_reached(

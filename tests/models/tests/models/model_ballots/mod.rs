@@ -40,6 +40,7 @@ const RESTORE: Bounds =
     Bounds { restores: 1, recoveries: 1, announces_chosen: false, ..Bounds::FAULT_FREE };
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn ballots_of_two_proposers_agree() {
     assert_holds("two proposers", Bounds::FAULT_FREE, 600_000);
     assert_holds(

@@ -101,6 +101,7 @@ fn rejecting_rows_above_the_own_record_is_refuted() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn reusing_an_actor_after_quarantine_is_refuted() {
     let rules = Rules { quarantine_retires_actors: false, ..Rules::PRODUCTION };
     let bounds = Bounds { quarantines: 1, ..FAULT_FREE };
@@ -130,6 +131,7 @@ fn dots_stay_unique_across_crashes_and_restores() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn dots_stay_unique_across_crashes_and_regained_partitions() {
     assert_holds("crashes and regains", Bounds { writes: 2, crashes: 2, regains: 2, ..FAULT_FREE });
 }
@@ -150,6 +152,7 @@ fn dots_stay_unique_across_quarantine() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn dots_stay_unique_with_erases_and_old_tokens() {
     let bounds = Bounds { nodes: 2, writes: 3, tokens: 2, erases: 1, ..FAULT_FREE };
     assert_holds("erase and old tokens", bounds);

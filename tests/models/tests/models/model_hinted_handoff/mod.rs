@@ -49,6 +49,7 @@ fn assert_refuted(mutation: Mutation, bounds: Bounds, expected_violation: &str) 
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn sloppy_write_stays_on_a_quorum_of_disks() {
     assert_complete("one write", FAULT_FREE);
     if scale() > 1 {
@@ -100,16 +101,19 @@ fn refuted_erasing_after_one_owner_confirms() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn refuted_confirming_a_handoff_before_the_sync() {
     assert_refuted(Mutation::ConfirmsBeforeSync, FAULT_FREE, "write 0");
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn refuted_erasing_a_fallback_replica_that_grew() {
     assert_refuted(Mutation::ErasesDespiteGrowth, SHARED_FALLBACK, "write");
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn refuted_confirmations_that_outlive_growth() {
     assert_refuted(Mutation::ConfirmationsOutliveGrowth, SHARED_FALLBACK, "write");
 }
@@ -120,6 +124,7 @@ fn refuted_handoff_that_overwrites_instead_of_merging() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn handoff_model_reaches_delivery_by_handoff_alone() {
     struct Reachability(HandoffModel);
     impl Model for Reachability {

@@ -21,6 +21,7 @@ fn assert_violated(name: &str, scenario: &Scenario, bounds: Bounds) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn abandoned_datacenter_loses_only_its_local_writes() {
     let bounds = |level| Bounds { level, abandoned: 0b1100, ..FAULT_FREE };
     let scenario = replacing(&[2, 2], 1);

@@ -199,6 +199,7 @@ fn moves_keep_each_consistency_level_across_data_centers() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn move_can_be_retried_after_a_cancel() {
     assert_holds("cancel, then the same move", &retry_scenario(), FAULT_FREE);
     let (mut scenario, c, d) = stable(3);
@@ -317,6 +318,7 @@ fn replace_survives_losing_the_successor() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn moves_survive_restarts_that_lose_unsynced_data() {
     let one_restart = Bounds { restarts: 1, ..FAULT_FREE };
     assert_holds("move, a restart", &move_scenario(3), one_restart);

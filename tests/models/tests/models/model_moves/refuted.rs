@@ -63,6 +63,7 @@ fn nodes_serving_requests_with_older_versions() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn move_retry_reusing_evidence_of_the_cancelled_move() {
     assert_refuted(
         "evidence of any tenure",
@@ -73,6 +74,7 @@ fn move_retry_reusing_evidence_of_the_cancelled_move() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn write_counting_acknowledgements_of_an_earlier_tenure() {
     assert_refuted(
         "acks across tenures",
@@ -107,6 +109,7 @@ fn cancel_of_a_replace_after_step_two() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn cancel_of_a_replace_back_to_an_unfinished_move() {
     let (mut scenario, c, d) = stable(3);
     let copying = scenario.begin(0, c, d);
@@ -163,6 +166,7 @@ fn replace_reading_the_new_holder_in_step_two() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn replace_with_one_fence_below_the_barrier() {
     for (n, steps) in [(3, 10), (5, 12)] {
         let name = format!("one fence less, N={n}");
@@ -191,6 +195,7 @@ fn merging_from_nodes_that_are_not_fenced() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn barrier_counted_only_in_one_data_center() {
     let mut scenario = Scenario::new(&[3, 2]);
     scenario.full_replace(0, 2, 5);
@@ -198,6 +203,7 @@ fn barrier_counted_only_in_one_data_center() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn barrier_counted_only_over_all_data_centers() {
     let mut scenario = Scenario::new(&[3, 2]);
     scenario.full_replace(0, 2, 5);
@@ -224,6 +230,7 @@ fn incomplete_replica_serving_reads() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn new_tenure_keeping_data_of_an_earlier_one() {
     let missed = Bounds { misses_erasure: Some(2), ..mutated(Mutation::KeepsOldTenure) };
     assert_refuted("old data in a rebuild", &rebuild_scenario(3), missed, 11);
@@ -240,18 +247,21 @@ fn rolled_back_node_serving_requests() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn rolled_back_node_accepting_writes() {
     let bounds = Bounds { rolled_back: 1 << 2, ..mutated(Mutation::RolledBackAcceptsWrites) };
     assert_refuted("rolled-back C takes writes", &move_scenario(3), bounds, 15);
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn rolled_back_node_restarting_its_tenure() {
     let bounds = Bounds { rolled_back: 1 << 3, ..mutated(Mutation::RestartsTenure) };
     assert_refuted("D restarts its tenure", &move_scenario(3), bounds, 15);
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn fence_reported_before_it_is_synced() {
     let bounds = Bounds { restarts: 1, ..mutated(Mutation::FenceNotSynced) };
     assert_refuted("fence not synced", &move_scenario(3), bounds, 15);

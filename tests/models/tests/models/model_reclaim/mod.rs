@@ -83,6 +83,7 @@ fn erasing_one_generation_earlier_is_refuted() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn reclaim_is_safe_with_other_tight_margins() {
     for (name, rules) in [
         ("refuse two below, erase after four", margins(2, 4, 4)),
@@ -115,12 +116,14 @@ fn reports_that_come_too_early_are_refuted() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn zero_margin_for_fallback_replicas_is_refuted() {
     let margins = GenerationMargins { fallbacks: 0, ..GenerationMargins::RULE };
     assert_refuted("fallback replicas up to g", Rules { margins, ..PRODUCTION }, FALLBACK);
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn handoffs_that_are_not_counted_are_refuted() {
     assert_refuted("handoffs", Rules { counts_handoffs: false, ..PRODUCTION }, FALLBACK);
 }
@@ -174,6 +177,7 @@ fn repairing_from_old_replies_is_refuted() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn accepting_data_before_having_a_generation_is_refuted() {
     assert_refuted("accepts at once", Rules { joiner_waits: false, ..PRODUCTION }, JOIN);
 }
@@ -241,6 +245,7 @@ fn reclaim_is_safe_across_crashes() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn reclaim_is_safe_across_a_restore() {
     assert_holds("restore", Bounds { messages: 1, ..RESTORE });
 }
@@ -253,6 +258,7 @@ fn reclaim_is_safe_when_members_leave_and_join() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn reclaim_is_safe_with_three_holders() {
     assert_holds("three", Bounds { holders: 3, ..FAULT_FREE });
     let late = Bounds {

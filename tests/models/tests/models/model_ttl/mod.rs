@@ -65,6 +65,7 @@ fn assert_holds(rules: Rules, histories: impl Iterator<Item = Vec<Step>>) {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn expiry_acts_as_a_delete_at_its_instant() {
     for commands in [HASH, STRING] {
         assert_holds(Rules::PRODUCTION, exhaustive(commands, 3).chain(random(commands, 2_000)));
@@ -72,6 +73,7 @@ fn expiry_acts_as_a_delete_at_its_instant() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn expiry_of_a_sorted_set_is_that_of_a_hash() {
     let rules = Rules { uses_sorted_set: true, ..Rules::PRODUCTION };
     assert_holds(rules, exhaustive(HASH, 3).chain(random(HASH, 2_000)));
@@ -90,6 +92,7 @@ fn expiry_acts_as_a_delete_in_long_search() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn expiry_is_exact_without_a_partition_however_fast_a_clock_is() {
     let rules = Rules { is_connected: true, ahead_ms: 120_000, limits: &[], ..Rules::PRODUCTION };
     for commands in [HASH, STRING] {

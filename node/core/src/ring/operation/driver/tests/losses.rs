@@ -116,6 +116,7 @@ fn replace_survives_loss_of_the_replacement() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn replace_completes_after_chain_of_lost_successors() {
     for (first, second) in (0..10).flat_map(|a| (0..10).map(move |b| (a, b))) {
         let mut document = start_operation((OperationKind::Replace, Some(7), Some(0), &[0]));
@@ -178,6 +179,7 @@ fn replace_inherits_moves_of_lost_joiner() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn leave_survives_loss_of_target_or_leaver() {
     for kind in [OperationKind::Leave, OperationKind::Drain] {
         let removed: &[u8] = if kind == OperationKind::Leave { &[0, 1] } else { &[1] };
@@ -187,6 +189,7 @@ fn leave_survives_loss_of_target_or_leaver() {
 }
 
 #[test]
+#[ignore = "takes long: tests/run slow"]
 fn leave_assigns_nothing_to_next_leaver_after_loss() {
     let both = leave(&SealedDocument::new(cluster(6, 3)), "runs", 0, &[1], true);
     replace_lost_node_during(&both, &[], (2, 8), Some(1), &[0, 1, 2]);

@@ -51,6 +51,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
+    #[ignore = "takes long: tests/run slow"]
     fn any_change_ends_in_an_even_table(
         before in [0..4u32, 1..4u32],
         after in [1..5u32, 0..5u32],
