@@ -12,10 +12,16 @@ use crate::{
 };
 use kvasir_core::gossip::NotServingCause;
 use kvasir_core::id::NodeId;
+use kvasir_core::ring::FeatureLevel;
 
 /// The advice when too many members are lost, and the cluster cannot recover in place.
 pub const LOST_MAJORITY: &str = "if their volumes are lost, save what is left with `kvasir backup \
      create DIRECTORY -r one`, and restore it into a new cluster";
+
+/// The advice while the cluster is below the oldest feature level.
+pub const FINISH_UPGRADE: &str = "finish the upgrade: stop every member that runs an older version, \
+     and start a majority on this one; if a majority is lost for good, run 0.9 and save what is left \
+     with `kvasir backup create DIRECTORY -r one`";
 
 impl fmt::Display for Advice {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -39,6 +45,7 @@ impl Status {
         }
         let steps = [
             answered_by_given_up,
+            unfinished_upgrade,
             disputed_time,
             lost_majority,
             failing_disk,
@@ -70,6 +77,12 @@ impl Status {
         let removed = BTreeSet::from_iter(removing.map(|(node, _)| node));
         self.members().filter(move |node| !node.liveness.is_up() && !removed.contains(&node.id))
     }
+}
+
+/// Precedes all advice about members that are down, since those may only run an older version.
+fn unfinished_upgrade(status: &Status) -> Option<Advice> {
+    let level = status.feature_level.as_ref()?.current;
+    (level < FeatureLevel::OLDEST).then(|| say(FINISH_UPGRADE.to_owned()))
 }
 
 /// Precedes the advice to recover, since no data is missing.

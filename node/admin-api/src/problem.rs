@@ -60,6 +60,7 @@ pub mod code {
     /// 409: a recovery would be unsafe as requested; the fact `rule` says why.
     pub const RECOVERY_REFUSED: &str = "recovery_refused";
     /// 409: the cluster's feature level does not allow the request yet.
+    pub const FEATURE_LEVEL_TOO_LOW: &str = "feature_level_too_low";
     /// 413: the body exceeds the route's limit.
     pub const BODY_TOO_LARGE: &str = "body_too_large";
     /// 422: the document is not a legal successor of its parent; no Paxos promise was made.
@@ -79,7 +80,7 @@ pub mod code {
     pub const UNAVAILABLE: &str = "unavailable";
 
     /// Every code with its HTTP status and a title.
-    pub const ALL: [(&str, u16, &str); 31] = [
+    pub const ALL: [(&str, u16, &str); 32] = [
         (MALFORMED_BODY, 400, "Malformed request body"),
         (BAD_QUERY, 400, "Invalid query"),
         (BAD_PATH, 400, "Invalid path"),
@@ -102,6 +103,7 @@ pub mod code {
         (NOTHING_TO_REBUILD, 409, "The node needs no rebuild"),
         (NOT_CANCELLABLE, 409, "The operation can no longer be cancelled"),
         (RECOVERY_REFUSED, 409, "The recovery was refused"),
+        (FEATURE_LEVEL_TOO_LOW, 409, "The feature level is too low"),
         (BODY_TOO_LARGE, 413, "The body is too large"),
         (ILLEGAL_CHANGE, 422, "Illegal change to the cluster document"),
         (TOO_MANY_REFUSED, 429, "Too many invalid tokens from this address"),

@@ -127,7 +127,8 @@ impl Status {
             node.is_rolled_back()
                 && self.losses.get(&node.id).is_some_and(|loss| !loss.no_replica.is_empty())
         };
-        document.members.contains_key(&self.answered_by)
+        document.feature_level >= kvasir_core::ring::FeatureLevel::OLDEST
+            && document.members.contains_key(&self.answered_by)
             && self.members().any(|node| node.liveness.is_up() && node.partitions > 0)
             && (self.lacks_votes() || is_merge_stuck || self.members().any(has_last_replica))
     }

@@ -57,6 +57,11 @@ impl RecordReader {
         let (line, end, pair) = match &mut self.input {
             Input::Lines(lines) => {
                 let Some(line) = lines.next()? else { return Ok(None) };
+                if !options.is_literal && lines.text().starts_with("\u{feff}".as_bytes()) {
+                    let reason =
+                        "it begins with a byte order mark: import joined files one at a time";
+                    return malformed(line, Err(reason.into()));
+                }
                 let pair = match &self.layout {
                     Layout::Table(table) => {
                         let cells = read_record(lines, table.separator)?;
@@ -67,6 +72,8 @@ impl RecordReader {
                     }
                     _ if lines.text().trim_ascii().is_empty() => None,
                     Layout::Lines(header_lines) if number < *header_lines => None,
+                    // Joined files repeat their header.
+                    Layout::Lines(1..) if lines.text().eq_ignore_ascii_case(b"key\tvalue") => None,
                     Layout::Lines(_) => Some(parse_tsv_line(lines.text(), line, options)?),
                     _ => Some(malformed(line, parse_json(lines.text()))?),
                 };
@@ -103,6 +110,13 @@ fn parse_tsv_line(text: &[u8], line: u64, options: ParseOptions) -> Result<Pair,
     let tab = text.iter().position(|byte| *byte == b'\t');
     let tab = malformed(line, tab.ok_or_else(|| "there is no tab between key and value".into()))?;
     let (key, value) = (&text[..tab], &text[tab + 1..]);
+    // Up to the next tab, what follows a carriage return would be the key of another line.
+    let after_return = text.splitn(2, |byte| *byte == b'\r').nth(1).unwrap_or_default();
+    if !options.is_literal && after_return.contains(&b'\t') {
+        let reason = "it has a carriage return before a tab: save the file with one kind of line \
+                      end, or use --format tsv if that is data";
+        return malformed(line, Err(reason.into()));
+    }
     if !options.is_literal && (key.starts_with(b"\"") || value.starts_with(b"\"")) {
         let mut lines = Lines::unchecked(text);
         let cells = lines.next().and_then(|_| read_record(&mut lines, b'\t'));
@@ -160,6 +174,7 @@ mod tests {
             b"apple\t1\npear\t2\r\r\n",
             b"apple; 1\npear; 2\n",
             b"key\tvalue\napple\t1\npear\t2\n\t\n",
+            b"key\tvalue\napple\t1\nkey\tvalue\npear\t2\n",
             b"key,value\r\napple,1\r\n\r\npear,2\r\n,\r\n",
             b"\"apple\";\"1\"\n\"pear\";\"2\"\n",
             b"{\"key\":\"apple\",\"value\":\"1\"}\n\n{\"key\":\"pear\",\"value\":2}\n",
@@ -171,6 +186,19 @@ mod tests {
             let expected =
                 [("apple", "1"), ("pear", "2")].map(|(key, value)| (key.into(), value.into()));
             assert_eq!(found, expected, "{}", String::from_utf8_lossy(text));
+        }
+    }
+
+    #[test]
+    fn joined_files_and_mixed_line_ends_are_refused() {
+        for (text, cause) in [
+            (&b"a,1\n\xef\xbb\xbfb,2\n"[..], "byte order mark"),
+            (b"a\t1\rb\t2\n", "carriage return"),
+            (b"a\t12\"\rb\t2\r", "carriage return"),
+        ] {
+            let mut source = source(text);
+            let error = std::iter::from_fn(|| source.next().transpose()).find_map(Result::err);
+            assert!(error.is_some_and(|error| error.to_string().contains(cause)), "{text:?}");
         }
     }
 

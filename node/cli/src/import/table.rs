@@ -134,8 +134,10 @@ pub fn detect_layout(
     let header = table.header.as_ref().and(above.last()).map(Vec::as_slice);
     let rows = Vec::from_iter(rows.iter().map(Vec::as_slice).filter(|cells| filled(cells) > 0));
     let is_numbered = header.is_none() && options.columns.is_some();
-    if let Some(first) = rows.first().filter(|_| is_numbered) {
-        table.width = table.width.max(first.len());
+    if is_numbered {
+        // A later record with more commas may have one in its value, which a tab seldom is.
+        let judged = rows.iter().take(if table.separator == b'\t' { rows.len() } else { 1 });
+        table.width = judged.map(|cells| cells.len()).fold(table.width, usize::max);
     }
     let is_tsv = options.format == Some(InputFormat::Tsv);
     let is_csv = options.format == Some(InputFormat::Csv)
@@ -148,7 +150,7 @@ pub fn detect_layout(
     if header.is_none() && !is_numbered && !is_tsv {
         check_first_record(&rows, is_plain)?;
     }
-    table.spaced = is_spaced(header.into_iter().chain(rows));
+    table.spaced = table.separator != b'\t' && is_spaced(header.into_iter().chain(rows));
     Ok(if is_plain { Layout::Lines(table.header_records) } else { Layout::Table(table) })
 }
 
@@ -175,7 +177,7 @@ fn find_columns(text: &[u8], options: &ReadOptions) -> Result<TableLayout, Detec
     }
     let (key_column, value_column) = numbers.unwrap_or((0, 1));
     Ok(TableLayout {
-        separator: given.map_or_else(|| choose_separator(text, candidates), Ok)?,
+        separator: given.map_or_else(|| choose_separator(text, candidates, options), Ok)?,
         header_records: u64::from(declared.is_some()),
         key_column,
         value_column,
@@ -233,11 +235,17 @@ fn with_header(
     }))
 }
 
-/// Chooses the separator in the first line. A tab goes before others, and among those the one that
-/// splits the longest run of records.
-fn choose_separator(text: &[u8], candidates: &[u8]) -> Result<u8, DetectionError> {
+/// Chooses the separator in the first line. A tab goes before others unless the file is said to be
+/// CSV, and otherwise the one that splits the longest run of records.
+fn choose_separator(
+    text: &[u8],
+    candidates: &[u8],
+    options: &ReadOptions,
+) -> Result<u8, DetectionError> {
     let first = text.trim_ascii_start().split(|byte| matches!(byte, b'\r' | b'\n')).next();
-    let Some(first) = first.filter(|line| !line.is_empty() && !line.contains(&b'\t')) else {
+    let is_csv = options.format == Some(InputFormat::Csv);
+    let Some(first) = first.filter(|line| !line.is_empty() && (is_csv || !line.contains(&b'\t')))
+    else {
         return Ok(b'\t');
     };
     let run = |separator: u8| {
@@ -310,9 +318,16 @@ fn check_first_record(rows: &[&[Cell]], is_plain_tsv: bool) -> Result<(), Detect
     let is_odd = rest.len() > 1 && !has_number(first) && rest.iter().all(has_number);
     if width > 1 && (is_odd || names(first).all(is_common)) {
         let first = Vec::from_iter(names(first).take(2)).join(",");
+        let columns = shlex::try_quote(&first).unwrap_or_default();
+        // Commas need no quotes.
+        let columns = if first.contains(|c: char| c != ',' && !c.is_alphanumeric()) {
+            &*columns
+        } else {
+            &first
+        };
         return refuse(
             format!("its first line, {first}, could be a header or data"),
-            &format!("use --columns {first} if it is a header, {data} if it is data"),
+            &format!("use --columns {columns} if it is a header, {data} if it is data"),
         );
     }
     Ok(())
@@ -380,6 +395,7 @@ mod tests {
             ("a,b,c\nd,e,f\n", "has 3 columns", "--columns 1,2"),
             ("name,price\napple,1\n", "could be a header or data", "--columns name,price"),
             ("fruit,euro\napple,1\npear,2.5\n", "could be a header", "--columns 1,2"),
+            ("fruit,in euro\na,1\nb,2\n", "could be a header", "--columns 'fruit,in euro'"),
             ("apple=1\npear=2\n", "no tab, comma, semicolon or |", "--separator"),
             ("a,b\nkey,value\nc,d\n", "line 1 comes before the header", "--columns 1,2"),
         ] {
@@ -413,6 +429,17 @@ mod tests {
             describe(tabs, &named(columns("1", "2"), None)).as_deref(),
             Ok("TSV, no header")
         );
+    }
+
+    #[test]
+    fn options_do_not_let_a_tab_join_or_split_cells() {
+        let numbered =
+            ReadOptions { columns: Some(["1", "2"].map(str::to_owned)), ..ReadOptions::default() };
+        let ragged = describe("a\tx\nb\ty\tnote\n", &numbered);
+        assert_eq!(ragged.as_deref(), Ok("CSV, tab, 3 columns, no header"));
+        let csv = ReadOptions { format: Some(InputFormat::Csv), ..ReadOptions::default() };
+        assert!(describe("a,x\ty\nb,z\tw\n", &csv).unwrap_err().contains("is ambiguous"));
+        assert_eq!(describe("a\tx\n", &csv).as_deref(), Ok("CSV, tab, 2 columns, no header"));
     }
 
     #[test]

@@ -33,11 +33,7 @@ pub(super) fn publish(control: &Control) {
     let usable_after_epoch =
         control.stale_data.floor().filter(|_| node_wide_reason(control).is_none());
     if *control.not_serving.borrow() != not_serving {
-        match &not_serving {
-            Some(NotServingReason::Starting | NotServingReason::NoGeneration) => {}
-            Some(reason) => tracing::error!(code = reason.code(), %reason, "not serving data"),
-            None => tracing::info!("now serving data"),
-        }
+        log_change(not_serving.as_ref());
         control.not_serving.replace(not_serving.clone());
     }
     {
@@ -79,6 +75,15 @@ pub(super) fn publish(control: &Control) {
         tracing::warn!("{advice}");
     }
     control.views.store(view);
+}
+
+fn log_change(not_serving: Option<&NotServingReason>) {
+    match not_serving {
+        Some(NotServingReason::Starting | NotServingReason::NoGeneration) => {}
+        Some(reason @ NotServingReason::LevelTooLow) => tracing::warn!(%reason, "not serving yet"),
+        Some(reason) => tracing::error!(code = reason.code(), %reason, "not serving data"),
+        None => tracing::info!("now serving data"),
+    }
 }
 
 fn is_cut_off(control: &Control) -> bool {

@@ -14,6 +14,7 @@
 //! alive. Gossip and consensus have their own rules for this case.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
@@ -220,7 +221,7 @@ impl CloseReason {
     /// A member that is too old, and behind `own`, has missed a raise of the level. To it, a refused
     /// protocol looks like a network partition, in which it accepts writes that would be lost. It
     /// stops serving only when its seeds belong to another cluster, so that is what it is told.
-    pub(super) fn addressed_to(self, hello: &Hello, own: &Hello) -> Self {
+    fn addressed_to(self, hello: &Hello, own: &Hello) -> Self {
         match self {
             Self::TooOld { .. } if !hello.cluster.is_nil() && hello.epoch < own.epoch => {
                 Self::OtherCluster { cluster: ClusterId::nil() }
@@ -246,17 +247,17 @@ impl CloseReason {
     }
 }
 
-/// This node's current hello and a count of the hellos received from each peer, shared by all
-/// workers. The hello is replaced when the node joins a cluster or receives a newer document.
+/// This node's current hello, a count of the hellos received from each peer, and whether a member
+/// was refused as too old, shared by all workers. The hello is replaced when the node joins a cluster or receives a newer document.
 #[derive(Clone)]
-pub struct LocalHello(Arc<ArcSwap<Hello>>, Arc<Mutex<BTreeMap<NodeId, u64>>>);
+pub struct LocalHello(Arc<ArcSwap<Hello>>, Arc<Mutex<BTreeMap<NodeId, u64>>>, Arc<AtomicBool>);
 
 /// Maximum number of peers whose hellos are counted. Beyond it, all counts are reset.
 const TRACKED_PEERS_MAX: usize = 4_096;
 
 impl LocalHello {
     pub fn new(hello: Hello) -> Self {
-        Self(Arc::new(ArcSwap::from_pointee(hello)), Arc::default())
+        Self(Arc::new(ArcSwap::from_pointee(hello)), Arc::default(), Arc::default())
     }
 
     pub fn hello(&self) -> Arc<Hello> {
@@ -277,6 +278,18 @@ impl LocalHello {
     pub fn require_level(&self, level: FeatureLevel) {
         let protocol_min = level.0.max(PROTOCOL_MIN);
         self.0.rcu(|old| Hello { protocol_min, ..(**old).clone() });
+    }
+
+    /// Returns what to send to a peer that has connected with `hello`, and is refused for `reason`.
+    pub(super) fn refuse(&self, hello: &Hello, reason: CloseReason) -> CloseReason {
+        let is_old_member = matches!(reason, CloseReason::TooOld { .. }) && !hello.cluster.is_nil();
+        self.2.fetch_or(is_old_member, Relaxed);
+        reason.addressed_to(hello, &self.hello())
+    }
+
+    /// Whether a node of a cluster has connected since the start, and was too old for this one.
+    pub fn has_refused_old_member(&self) -> bool {
+        self.2.load(Relaxed)
     }
 
     /// Records that `node` connected to this node, which shows that it is up.

@@ -262,13 +262,8 @@ impl ListenerState {
                     }
                     Err(reason) => {
                         self.stats.record_close(remote, &reason);
-                        send_close(
-                            writer,
-                            &reason.addressed_to(&hello, &self.me.hello()),
-                            hello.class,
-                            deadline,
-                        )
-                        .await;
+                        send_close(writer, &self.me.refuse(&hello, reason), hello.class, deadline)
+                            .await;
                         return None;
                     }
                 },

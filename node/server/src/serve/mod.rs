@@ -77,12 +77,15 @@ pub fn run(config: Config, faults: Faults, single_node: bool) -> ExitCode {
             eprintln!("kvasir serve: {refusal}");
             ExitCode::from(2)
         }
-        Err(error) => {
-            tracing::error!(%error, "the node did not start");
-            eprintln!("kvasir serve: {error}");
-            ExitCode::from(exit_code(&error))
-        }
+        Err(error) => ExitCode::from(report(&error)),
     }
+}
+
+/// Logs and prints why the node does not run, and returns the exit code.
+fn report(error: &StartError) -> u8 {
+    tracing::error!(%error, "the node did not start");
+    eprintln!("kvasir serve: {error}");
+    exit_code(error)
 }
 
 /// Disables transparent huge pages. The allocator requests 2 MiB pages, and the store's churn
@@ -206,7 +209,10 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
         let handles = (shared.clone(), control.clone());
         let maintenance_task =
             tokio::task::spawn_local(async move { node::maintain_stores(&handles.0, &handles.1).await });
-        let code = until_stopped(&mut signals, maintenance_task).await;
+        let code = tokio::select! {
+            code = until_stopped(&mut signals, maintenance_task) => code,
+            skipped = upgrade::watch(&control) => report(&skipped.into()),
+        };
         wait_drain_delay(&shared, &mut signals, code).await;
         drain.send_replace(true);
         crate::cluster::leave(&control).await;

@@ -1,5 +1,6 @@
-//! Refuses to start on a volume whose cluster has skipped a step of the upgrade. This runs before
-//! anything is written, so the version that the node ran before still starts.
+//! Stops a node whose cluster has skipped a step of the upgrade. [`check`] runs before anything is
+//! written, so the version that the node ran before still starts. [`watch`] finds the members that
+//! are not seeds, or start later.
 //!
 //! A cluster below the oldest level is upgraded with a full stop: once a majority runs this build,
 //! it raises the level, and only then do its nodes serve.
@@ -11,9 +12,9 @@ use kvasir_core::id::NodeId;
 use kvasir_core::ring::{FeatureLevel, LevelSupport, SealedDocument};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cluster::{feature_level, identity};
+use crate::cluster::{Control, feature_level, identity};
 use crate::config::Config;
 use crate::edge::bounds;
 use crate::peer::{Hello, LocalHello, Peers};
@@ -21,6 +22,10 @@ use crate::world::World;
 
 /// A seed that has not responded by then counts as stopped.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
+
+const WATCH_INTERVAL: Duration = Duration::from_millis(200);
+const STEPS: &str = "stop all nodes, and start them all on this version without a hold; or, from \
+    0.8 on, run 0.9 on every node, without a hold, until `kvasir status` shows level 9, and then upgrade";
 
 #[derive(Debug, thiserror::Error)]
 pub enum SkippedUpgrade {
@@ -32,11 +37,15 @@ pub enum SkippedUpgrade {
     Held,
     #[error(
         "this node's cluster is at feature level 8, and its seed {0} runs a version before 0.9 or \
-         holds that level. Nothing was changed. try: run 0.9 on every node, without a hold, until \
-         `kvasir status` shows level 9, and then upgrade; or stop all nodes, and start them all on \
-         this version"
+         holds that level. Nothing was changed. try: {STEPS}"
     )]
     OlderSeed(String),
+    #[error(
+        "this node's cluster is at feature level 8, and another member runs a version before 0.9 \
+         or holds that level. This node has served nothing, and its volume now needs 0.9 or later. \
+         try: {STEPS}"
+    )]
+    OlderMember,
 }
 
 /// Returns the levels that this node confirms. A hold below the oldest level holds that one.
@@ -58,6 +67,24 @@ pub(super) async fn check(config: &Config, world: &World) -> Result<(), SkippedU
     match older_seed(config, world, &document).await {
         Some(seed) => Err(SkippedUpgrade::OlderSeed(seed)),
         None => Ok(()),
+    }
+}
+
+/// Returns once a running member keeps the cluster below the oldest level, and otherwise never. A
+/// node that stayed up would look healthy to the others, and take them for lost.
+pub(super) async fn watch(control: &Control) -> SkippedUpgrade {
+    loop {
+        let is_held = {
+            let levels = control.member_levels.borrow();
+            levels.values().any(|(_, support)| support.allowed() < FeatureLevel::OLDEST)
+        };
+        match control.newest().map(|document| document.feature_level) {
+            Some(level) if level >= FeatureLevel::OLDEST => return std::future::pending().await,
+            Some(_) if is_held || control.me.has_refused_old_member() => {
+                return SkippedUpgrade::OlderMember;
+            }
+            _ => sleep(WATCH_INTERVAL).await,
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -111,6 +111,11 @@ impl Nodes {
             child.kill().unwrap();
             child.wait().unwrap();
         }
+    }
+
+    pub fn wait_for_exit(&mut self, node: usize) -> ExitStatus {
+        let child = self.running[node].as_mut().unwrap();
+        eventually(|| child.try_wait().unwrap().ok_or("the node still runs".to_owned()))
     }
 
     /// Runs a command of the command line against node 0, and returns its output.

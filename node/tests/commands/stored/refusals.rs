@@ -1,11 +1,12 @@
 //! A node on a volume of 0.8 names the step of the upgrade that was skipped.
 
 use std::io::{Read, Write};
-use std::net::TcpListener;
+use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 
-use kvasir::peer::CloseReason;
 use kvasir::peer::frame::Class;
+use kvasir::peer::{CloseReason, Hello};
+use kvasir_core::id::NodeId;
 use kvasir_storage::{OpenError, RealDisk, meta};
 
 use super::nodes::{Nodes, Port, eventually};
@@ -45,6 +46,23 @@ fn start_beside_a_seed_of_0_8_is_refused_and_changes_nothing() {
 }
 
 #[test]
+fn node_stops_when_a_member_of_0_8_connects() {
+    let mut nodes = unpack(&archive("483c531"));
+    nodes.start(0, &["node.seeds=[]"]);
+    let document = nodes.json(0, "/v1/cluster/document");
+    let cluster = serde_json::from_value(document["document"]["clusterId"].clone()).unwrap();
+    let blank = Hello::blank(NodeId::from_bytes([8; 16]), 1, 1);
+    let hello = Hello { protocol_min: 2, protocol_max: 2, cluster, ..blank };
+    let mut stream = TcpStream::connect(nodes.address(0, Port::Peer)).unwrap();
+    stream.write_all(&hello.frame(Class::Control)).unwrap();
+
+    let status = nodes.wait_for_exit(0);
+    let said = std::fs::read_to_string(nodes.folder().join("log-0")).unwrap();
+    assert_eq!(status.code(), Some(2), "{said}");
+    assert!(said.contains("another member runs a version before 0.9"), "{said}");
+}
+
+#[test]
 fn minority_at_level_8_serves_nothing_until_a_majority_has_raised_it() {
     let mut nodes = unpack(&archive("483c531"));
     nodes.start(0, &[]);
@@ -53,6 +71,11 @@ fn minority_at_level_8_serves_nothing_until_a_majority_has_raised_it() {
         (503, _, body) => Err(body),
         other => panic!("{other:?}"),
     });
+    let status = nodes.json(0, "/v1/status");
+    assert!(status["next"]["text"].as_str().unwrap().starts_with("finish the upgrade"), "{status}");
+    assert!(status["recovery"].is_null(), "{status}");
+    let (_, _, refused) = nodes.http(0, Port::Admin, "POST /v1/cluster/recover {}").unwrap();
+    assert!(refused.contains("feature_level_too_low"), "{refused}");
     // This is how 0.8 opens its volume.
     let member = meta::load_versioned(&RealDisk, &nodes.folder().join("node-0/member"), 1);
     assert!(matches!(member, Err(OpenError::NewerVersion { found: 9, .. })), "{member:?}");

@@ -4,11 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use futures_util::future::join_all;
+use kvasir_admin_api::advice::FINISH_UPGRADE;
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::text::nodes;
 use kvasir_admin_api::{ApiResult, Problem, RecoverRequest, RecoveryPlan};
 use kvasir_core::consensus::{ConsensusMessage, EraBase, EraVote, RollbackMarks, VolumeTrust};
 use kvasir_core::id::NodeId;
+use kvasir_core::ring::FeatureLevel;
 use kvasir_core::ring::document::handover::split_partition;
 use kvasir_core::ring::operation::OperationRefused;
 use kvasir_core::ring::operation::recover::Casualties;
@@ -43,6 +45,12 @@ impl Changes {
         request: &RecoverRequest,
         dry_run: bool,
     ) -> ApiResult<RecoveryPlan> {
+        // A member that only seems lost may run 0.8, which a recovery cannot stop.
+        if self.newest()?.feature_level < FeatureLevel::OLDEST {
+            let refusal =
+                Problem::new(code::FEATURE_LEVEL_TOO_LOW, "a recovery needs feature level 9");
+            return Err(Box::new(refusal.hint(FINISH_UPGRADE)));
+        }
         for _ in 0..ATTEMPTS_MAX {
             let (base, reports) = self.ask_survivors(&request.lost).await?;
             let Some(casualties) = find_casualties(request, &base, &reports)? else {
