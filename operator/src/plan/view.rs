@@ -112,7 +112,7 @@ impl<'a> ClusterView<'a> {
         reported.map(|level| level.current.0.into()).chain(recorded).max()
     }
 
-    /// Whether the cluster is formed, but has never been seen at [`MIN_FEATURE_LEVEL`]. Nodes before
+    /// Whether the cluster is formed, but has never been seen at `MIN_FEATURE_LEVEL`. Nodes before
     /// 0.9 report no level. Silence proves no upgrade, so this holds during an outage too.
     pub fn is_too_old(&self, snapshot: &Snapshot) -> bool {
         self.cluster_id.is_some()
