@@ -147,7 +147,7 @@ fn lost_majority_is_restored_from_restarted_survivor() {
         r#"start 1 2 3; kvasir init --nodes 3; fill
         kvasir backup create rescue
         lose 2 3; start 2 3; soon says 'next: 2 of 3 members .* kvasir ring recover'
-        timing_out fails '-r one' kvasir ring apply replace machine-2 --by machine-2 --yes
+        timing_out fails 'kvasir ring recover' kvasir ring apply replace machine-2 --by machine-2 --yes
         timing_out fails '-r one' kvasir backup create rescue
         timing_out fails '-r one' kvasir backup create rescue --server $KVASIR_URL,127.0.0.1:$((BASE+2))
         soon says "ask a member .* $KVASIR_ADMIN_URL" --admin 127.0.0.1:$((BASE+202))
