@@ -20,8 +20,8 @@ pub const LOST_MAJORITY: &str = "if their volumes are lost, save what is left wi
 
 /// The advice while the cluster is below the oldest feature level.
 pub const FINISH_UPGRADE: &str = "finish the upgrade: stop every member that runs an older version, \
-     and start a majority on this one; if a majority is lost for good, run 0.9 and save what is left \
-     with `kvasir backup create DIRECTORY -r one`";
+     and start a majority on this one, with seeds that are up; if a majority is lost for good, run \
+     0.9 and save what is left with `kvasir backup create DIRECTORY -r one`";
 
 impl fmt::Display for Advice {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {

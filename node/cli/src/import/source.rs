@@ -73,7 +73,12 @@ impl RecordReader {
                     _ if lines.text().trim_ascii().is_empty() => None,
                     Layout::Lines(header_lines) if number < *header_lines => None,
                     // Joined files repeat their header.
-                    Layout::Lines(1..) if lines.text().eq_ignore_ascii_case(b"key\tvalue") => None,
+                    Layout::Lines(1..)
+                        if !options.is_literal
+                            && lines.text().eq_ignore_ascii_case(b"key\tvalue") =>
+                    {
+                        None
+                    }
                     Layout::Lines(_) => Some(parse_tsv_line(lines.text(), line, options)?),
                     _ => Some(malformed(line, parse_json(lines.text()))?),
                 };
@@ -194,6 +199,7 @@ mod tests {
         for (text, cause) in [
             (&b"a,1\n\xef\xbb\xbfb,2\n"[..], "byte order mark"),
             (b"a\t1\rb\t2\n", "carriage return"),
+            (b"a,1\n\rb,2\n", "carriage return"),
             (b"a\t12\"\rb\t2\r", "carriage return"),
         ] {
             let mut source = source(text);

@@ -44,6 +44,11 @@ impl TableLayout {
         if filled(&cells) == 0 || repeats_header() == Some(true) {
             return Ok(None);
         }
+        if cells.iter().any(|cell| !cell.quoted && cell.text.contains(&b'\r')) {
+            return Err("it has a carriage return outside quotes: save the file with one kind of \
+                        line end"
+                .into());
+        }
         cells.truncate(filled(&cells).max(self.width));
         let (found, separator) = (cells.len(), separator_name(self.separator));
         if found > self.width {
@@ -142,6 +147,8 @@ pub fn detect_layout(
     let is_tsv = options.format == Some(InputFormat::Tsv);
     let is_csv = options.format == Some(InputFormat::Csv)
         || options.separator.is_some()
+        // Columns that were chosen by name end at the next tab.
+        || (header.is_some() && options.columns.is_some())
         // A spreadsheet wrote a header that has quotes or empty cells.
         || header.is_some_and(|cells| cells[0].quoted || cells.len() > table.width)
         || looks_like_csv(&rows);
@@ -437,6 +444,12 @@ mod tests {
             ReadOptions { columns: Some(["1", "2"].map(str::to_owned)), ..ReadOptions::default() };
         let ragged = describe("a\tx\nb\ty\tnote\n", &numbered);
         assert_eq!(ragged.as_deref(), Ok("CSV, tab, 3 columns, no header"));
+        let named =
+            ReadOptions { columns: Some(["n", "p"].map(str::to_owned)), ..ReadOptions::default() };
+        assert_eq!(
+            describe("n\tp\na\tx\n", &named).as_deref(),
+            Ok("CSV, tab, 2 columns, header: n,p")
+        );
         let csv = ReadOptions { format: Some(InputFormat::Csv), ..ReadOptions::default() };
         assert!(describe("a,x\ty\nb,z\tw\n", &csv).unwrap_err().contains("is ambiguous"));
         assert_eq!(describe("a\tx\n", &csv).as_deref(), Ok("CSV, tab, 2 columns, no header"));

@@ -13,8 +13,7 @@
 //! If two other processes share an id, only the one that gossip lists may send data while it is
 //! alive. Gossip and consensus have their own rules for this case.
 
-use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use arc_swap::ArcSwap;
@@ -247,10 +246,14 @@ impl CloseReason {
     }
 }
 
-/// This node's current hello, a count of the hellos received from each peer, and whether a member
-/// was refused as too old, shared by all workers. The hello is replaced when the node joins a cluster or receives a newer document.
+/// This node's current hello, a count of the hellos received from each peer, and the peers that
+/// were refused as too old, shared by all workers. The hello is replaced when the node joins a cluster or receives a newer document.
 #[derive(Clone)]
-pub struct LocalHello(Arc<ArcSwap<Hello>>, Arc<Mutex<BTreeMap<NodeId, u64>>>, Arc<AtomicBool>);
+pub struct LocalHello(
+    Arc<ArcSwap<Hello>>,
+    Arc<Mutex<BTreeMap<NodeId, u64>>>,
+    Arc<Mutex<BTreeSet<NodeId>>>,
+);
 
 /// Maximum number of peers whose hellos are counted. Beyond it, all counts are reset.
 const TRACKED_PEERS_MAX: usize = 4_096;
@@ -282,14 +285,16 @@ impl LocalHello {
 
     /// Returns what to send to a peer that has connected with `hello`, and is refused for `reason`.
     pub(super) fn refuse(&self, hello: &Hello, reason: CloseReason) -> CloseReason {
-        let is_old_member = matches!(reason, CloseReason::TooOld { .. }) && !hello.cluster.is_nil();
-        self.2.fetch_or(is_old_member, Relaxed);
+        let mut too_old = self.2.lock().unwrap_or_else(PoisonError::into_inner);
+        if matches!(reason, CloseReason::TooOld { .. }) && too_old.len() < TRACKED_PEERS_MAX {
+            too_old.insert(hello.node);
+        }
         reason.addressed_to(hello, &self.hello())
     }
 
-    /// Whether a node of a cluster has connected since the start, and was too old for this one.
-    pub fn has_refused_old_member(&self) -> bool {
-        self.2.load(Relaxed)
+    /// Whether `node` has connected since the start, and was too old for this one.
+    pub fn has_refused_as_too_old(&self, node: NodeId) -> bool {
+        self.2.lock().unwrap_or_else(PoisonError::into_inner).contains(&node)
     }
 
     /// Records that `node` connected to this node, which shows that it is up.

@@ -37,15 +37,16 @@ pub enum SkippedUpgrade {
     Held,
     #[error(
         "this node's cluster is at feature level 8, and its seed {0} runs a version before 0.9 or \
-         holds that level. Nothing was changed. try: {STEPS}"
+         holds that level. Nothing was changed. try: {STEPS}. If that seed is no member, remove \
+         it from node.seeds"
     )]
     OlderSeed(String),
     #[error(
-        "this node's cluster is at feature level 8, and another member runs a version before 0.9 \
+        "this node's cluster is at feature level 8, and its member {0} runs a version before 0.9 \
          or holds that level. This node has served nothing, and its volume now needs 0.9 or later. \
          try: {STEPS}"
     )]
-    OlderMember,
+    OlderMember(NodeId),
 }
 
 /// Returns the levels that this node confirms. A hold below the oldest level holds that one.
@@ -73,22 +74,25 @@ pub(super) async fn check(config: &Config, world: &World) -> Result<(), SkippedU
 /// Returns once a running member keeps the cluster below the oldest level, and otherwise never. A
 /// node that stayed up would look healthy to the others, and take them for lost.
 pub(super) async fn watch(control: &Control) -> SkippedUpgrade {
+    let is_older = |node: &&NodeId| {
+        let levels = control.member_levels.borrow();
+        control.me.has_refused_as_too_old(**node)
+            || levels.get(node).is_some_and(|(_, support)| support.allowed() < FeatureLevel::OLDEST)
+    };
     loop {
-        let is_held = {
-            let levels = control.member_levels.borrow();
-            levels.values().any(|(_, support)| support.allowed() < FeatureLevel::OLDEST)
-        };
-        match control.newest().map(|document| document.feature_level) {
-            Some(level) if level >= FeatureLevel::OLDEST => return std::future::pending().await,
-            Some(_) if is_held || control.me.has_refused_old_member() => {
-                return SkippedUpgrade::OlderMember;
+        if let Some(document) = control.newest() {
+            if document.feature_level >= FeatureLevel::OLDEST {
+                return std::future::pending().await;
             }
-            _ => sleep(WATCH_INTERVAL).await,
+            if let Some(node) = document.members.keys().find(is_older) {
+                return SkippedUpgrade::OlderMember(*node);
+            }
         }
+        sleep(WATCH_INTERVAL).await;
     }
 }
 
-/// Returns a seed of this cluster that keeps the level from rising. It is asked under a random ID,
+/// Returns a seed that keeps the level from rising. It is asked under a random ID,
 /// so that it does not take this node for running.
 async fn older_seed(config: &Config, world: &World, document: &SealedDocument) -> Option<String> {
     let node = NodeId::from_random(&mut SmallRng::seed_from_u64(!world.seed));

@@ -51,15 +51,24 @@ fn node_stops_when_a_member_of_0_8_connects() {
     nodes.start(0, &["node.seeds=[]"]);
     let document = nodes.json(0, "/v1/cluster/document");
     let cluster = serde_json::from_value(document["document"]["clusterId"].clone()).unwrap();
-    let blank = Hello::blank(NodeId::from_bytes([8; 16]), 1, 1);
-    let hello = Hello { protocol_min: 2, protocol_max: 2, cluster, ..blank };
-    let mut stream = TcpStream::connect(nodes.address(0, Port::Peer)).unwrap();
-    stream.write_all(&hello.frame(Class::Control)).unwrap();
+    let connect = |node: NodeId| {
+        let hello = Hello { protocol_min: 2, protocol_max: 2, cluster, ..Hello::blank(node, 1, 1) };
+        let mut stream = TcpStream::connect(nodes.address(0, Port::Peer)).unwrap();
+        stream.write_all(&hello.frame(Class::Control)).unwrap();
+        assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
+    };
+    // A node that has left the cluster is no obstacle.
+    connect(NodeId::from_bytes([8; 16]));
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    let own = nodes.json(0, "/v1/status")["answeredBy"].clone();
+    let mut members = document["document"]["members"].as_object().unwrap().keys();
+    let member = members.find(|member| own != **member).unwrap();
+    connect(serde_json::from_value(member.as_str().into()).unwrap());
 
     let status = nodes.wait_for_exit(0);
     let said = std::fs::read_to_string(nodes.folder().join("log-0")).unwrap();
     assert_eq!(status.code(), Some(2), "{said}");
-    assert!(said.contains("another member runs a version before 0.9"), "{said}");
+    assert!(said.contains(&format!("its member {member} runs a version before 0.9")), "{said}");
 }
 
 #[test]
