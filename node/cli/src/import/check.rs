@@ -57,7 +57,12 @@ pub fn check(arguments: &Import) -> Result<CheckedInput, Failure> {
         Failure::error(format!("{}: {}", file.display(), error.message), error.hint)
     })?;
     eprintln!("{}: {}{layout}", file.display(), input.describe());
-    let parse_options = ParseOptions { line_end: line_end(&sample), encoding, is_literal };
+    let parse_options = ParseOptions {
+        line_end: line_end(&sample),
+        encoding,
+        is_literal,
+        has_columns: columns.is_some(),
+    };
     let source = || RecordReader::new(input.text(), &layout, parse_options);
     let mut search = DuplicateSearch::new(RandomState::new().hash_one(&sample));
     let (started, mut last_report, mut bytes) = (Instant::now(), Duration::ZERO, 0);

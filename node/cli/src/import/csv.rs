@@ -89,6 +89,18 @@ fn read_quoted(
     Err(SourceError::Malformed { line, reason })
 }
 
+/// Returns the position of the first quote that is not doubled.
+pub fn closing_quote(text: &[u8]) -> Option<usize> {
+    let mut quotes = (0..text.len()).filter(|at| text[*at] == b'"');
+    loop {
+        let at = quotes.next()?;
+        if text.get(at + 1) != Some(&b'"') {
+            return Some(at);
+        }
+        quotes.next();
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

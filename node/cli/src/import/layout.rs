@@ -7,9 +7,10 @@ use std::fmt;
 use clap::ValueEnum;
 use serde::de::IgnoredAny;
 
+use super::detect::detect_layout;
 use super::elements::{JsonContainer, JsonSplitter};
 use super::line::FIELDS;
-use super::table::{self, TableLayout};
+use super::table::TableLayout;
 
 /// How much of a file is sampled for detection.
 pub const SAMPLE_BYTES: usize = 1 << 20;
@@ -96,7 +97,7 @@ impl Layout {
             (None, Some(b'{')) if matches!(second, Some(b'"' | b'\'' | b'}')) => {
                 Ok(detect_objects(trimmed, is_complete, options))
             }
-            _ => table::detect_layout(text, is_complete, options),
+            _ => detect_layout(text, is_complete, options),
         }
     }
 

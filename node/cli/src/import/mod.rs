@@ -11,6 +11,7 @@
 mod acks;
 mod check;
 mod csv;
+mod detect;
 mod driver;
 mod duplicates;
 mod elements;
@@ -27,6 +28,7 @@ mod start;
 mod state;
 mod table;
 mod text;
+mod tsv;
 mod unsupported;
 
 use std::path::PathBuf;

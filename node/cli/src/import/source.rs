@@ -2,13 +2,12 @@
 
 use std::io::BufRead;
 
-use bytes::Bytes;
-
-use super::csv::{Cell, read_record};
+use super::csv::read_record;
 use super::elements::{JsonElement, JsonSplitter, ParseError};
 use super::layout::Layout;
-use super::line::{ImportValue, Pair, pair, parse_fields, parse_member, parse_object};
-use super::text::{Lines, ParseOptions, RECORD_MAX_BYTES, SourceError, check_text};
+use super::line::{Pair, parse_fields, parse_member, parse_object};
+use super::text::{Lines, ParseOptions, RECORD_MAX_BYTES, SourceError, check_text, malformed};
+use super::tsv::TsvParser;
 
 /// One record: a line, a CSV row or a JSON value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,6 +27,7 @@ pub struct RecordReader {
     layout: Layout,
     options: ParseOptions,
     records: u64,
+    tsv: TsvParser,
 }
 
 enum Input {
@@ -43,7 +43,7 @@ impl RecordReader {
             }
             _ => Input::Lines(Lines::new(text, options)),
         };
-        Self { input, layout: layout.clone(), options, records: 0 }
+        Self { input, layout: layout.clone(), options, records: 0, tsv: TsvParser::default() }
     }
 
     pub fn next(&mut self) -> Result<Option<SourceRecord>, SourceError> {
@@ -79,7 +79,7 @@ impl RecordReader {
                     {
                         None
                     }
-                    Layout::Lines(_) => Some(parse_tsv_line(lines.text(), line, options)?),
+                    Layout::Lines(_) => Some(self.tsv.parse(lines.text(), line, options)?),
                     _ => Some(malformed(line, parse_json(lines.text()))?),
                 };
                 (line, lines.bytes, pair)
@@ -106,33 +106,6 @@ impl RecordReader {
     }
 }
 
-fn malformed<T>(line: u64, found: Result<T, String>) -> Result<T, SourceError> {
-    found.map_err(|reason| SourceError::Malformed { line, reason })
-}
-
-/// Parses a key, a tab, and a value that extends to the end of the line.
-fn parse_tsv_line(text: &[u8], line: u64, options: ParseOptions) -> Result<Pair, SourceError> {
-    let tab = text.iter().position(|byte| *byte == b'\t');
-    let tab = malformed(line, tab.ok_or_else(|| "there is no tab between key and value".into()))?;
-    let (key, value) = (&text[..tab], &text[tab + 1..]);
-    // Up to the next tab, what follows a carriage return would be the key of another line.
-    let after_return = text.splitn(2, |byte| *byte == b'\r').nth(1).unwrap_or_default();
-    if !options.is_literal && after_return.contains(&b'\t') {
-        let reason = "it has a carriage return before a tab: save the file with one kind of line \
-                      end, or use --format tsv if that is data";
-        return malformed(line, Err(reason.into()));
-    }
-    if !options.is_literal && (key.starts_with(b"\"") || value.starts_with(b"\"")) {
-        let mut lines = Lines::unchecked(text);
-        let cells = lines.next().and_then(|_| read_record(&mut lines, b'\t'));
-        if cells.is_ok_and(|cells| cells.iter().any(Cell::has_needed_quotes)) {
-            return Err(SourceError::AmbiguousQuotes { line });
-        }
-    }
-    let value = ImportValue::plain(Bytes::copy_from_slice(value));
-    malformed(line, pair(Bytes::copy_from_slice(key), value))
-}
-
 /// Estimates the memory that a pair occupies while in flight.
 pub fn memory_size(pair: &Pair) -> usize {
     pair.key.len() + pair.value_bytes() + 256
@@ -150,6 +123,7 @@ mod tests {
         line_end: b'\n',
         encoding: TextEncoding::Encoded(encoding_rs::UTF_8),
         is_literal: false,
+        has_columns: false,
     };
 
     fn source(text: &'static [u8]) -> RecordReader {
@@ -236,9 +210,16 @@ mod tests {
     }
 
     #[test]
-    fn explicit_tsv_keeps_a_carriage_return_unless_first_line_is_crlf() {
-        for (text, value) in [(&b"a\t1\nb\t2\r\n"[..], "2\r"), (b"a\t1\r\nb\t2\r\n", "2")] {
-            let options = ParseOptions { is_literal: true, ..STRICT };
+    fn raw_bytes_keep_a_carriage_return_unless_first_line_is_crlf() {
+        let literal = ParseOptions { is_literal: true, ..STRICT };
+        let bytes = ParseOptions { encoding: TextEncoding::Bytes, ..STRICT };
+        let (mixed, crlf) = (&b"a\t1\nb\t2\r\n"[..], &b"a\t1\r\nb\t2\r\n"[..]);
+        for (text, options, value) in [
+            (mixed, literal, "2\r"),
+            (mixed, bytes, "2\r"),
+            (crlf, literal, "2"),
+            (crlf, bytes, "2"),
+        ] {
             let mut source = RecordReader::new(Box::new(text), &Layout::Lines(0), options);
             source.next().unwrap();
             assert_eq!(source.next().unwrap().unwrap().pair.unwrap().values[0].bytes, value);
@@ -254,6 +235,7 @@ mod tests {
             (b"{\"key\":\"a\",\"value\":\"\xe9\"}\n", "line 1: invalid UTF-8"),
             (b"{\"a\":1,\n\"\xe9\":2}", "line 2: invalid UTF-8"),
             (b"a,1\nb,\"two\"2\nc,3\n", "line 2: unexpected text after the closing quote"),
+            (b"a\t\"Heroes\nb\tlive\nc\tvinyl 12\"\n", "line 1: ambiguous quotes"),
             (b"a,1\nb,2\nc,3,4\n", "line 3: it has 3 cells, not 2"),
             (b"{\"key\":\"a\",\"value\":\"1\"}\n\nb\t2\n", "line 3: expected value"),
             (b"{\"key\":\"a\",\"value\":\"1\"\n{\"key\":\"b\",\"value\":\"1\"}\n", "line 1: EOF"),

@@ -27,14 +27,19 @@ pub enum SourceError {
     Unreadable { line: u64, error: std::io::Error },
 }
 
+pub fn malformed<T>(line: u64, found: Result<T, String>) -> Result<T, SourceError> {
+    found.map_err(|reason| SourceError::Malformed { line, reason })
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ParseOptions {
     pub line_end: u8,
     /// The encoding that the text was decoded from.
     pub encoding: TextEncoding,
-    /// Whether `--format tsv` was given. Quotes are then data, and so is a carriage return at the
-    /// end of a line, unless the first line has one.
+    /// Whether `--format tsv` was given. Quotes are then data.
     pub is_literal: bool,
+    /// Whether `--columns` was given. A value of TSV then ends at the next tab.
+    pub has_columns: bool,
 }
 
 /// Returns the byte that ends lines: a carriage return if there is no line feed outside quotes.
@@ -73,13 +78,16 @@ impl<'a> Lines<&'a [u8]> {
     /// Reads a piece of text without checking its encoding.
     pub fn unchecked(text: &'a [u8]) -> Self {
         let (line_end, encoding) = (line_end(text), TextEncoding::Bytes);
-        Self::new(text, ParseOptions { line_end, encoding, is_literal: false })
+        let options = ParseOptions { line_end, encoding, is_literal: false, has_columns: false };
+        Self { strips_carriage_returns: true, ..Self::new(text, options) }
     }
 }
 
 impl<R: BufRead> Lines<R> {
     pub fn new(reader: R, options: ParseOptions) -> Self {
-        let (strips_carriage_returns, line) = (!options.is_literal, Vec::new());
+        // In raw bytes, a carriage return at the end of a line is data unless the first has one.
+        let is_raw = options.is_literal || options.encoding == TextEncoding::Bytes;
+        let (strips_carriage_returns, line) = (!is_raw, Vec::new());
         let (number, bytes, length_without_ending) = (0, 0, 0);
         Self {
             reader,

@@ -45,7 +45,8 @@ impl RedisAddress {
         if port == 0 {
             return Err(invalid("invalid port number"));
         }
-        let database = match (url.path().trim_matches('/'), url.query(), url.fragment()) {
+        let query = url.query().filter(|query| !query.is_empty());
+        let database = match (url.path().trim_matches('/'), query, url.fragment()) {
             ("", None, None) => "0",
             (number, None, None) => number,
             ("", Some(query), None) if query.starts_with("db=") => &query[3..],
@@ -93,6 +94,7 @@ mod tests {
             ("redis://:pw@[fe80::1]:7/", Some("other"), "redis://[fe80::1]:7/0", "", "pw"),
             ("redis://a%40b:p%3A%25w@h", None, "redis://h:6379/0", "a@b", "p:%w"),
             ("redis://me:a%2Fb+c@d%23%3F=:%@h/1", None, "redis://h:6379/1", "me", "a/b+c@d#?=:%"),
+            ("redis://h/2?", None, "redis://h:6379/2", "", ""),
             ("redis://pw@h", None, "redis://h:6379/0", "", "pw"),
             ("redis://me@h", Some("p%41"), "redis://h:6379/0", "me", "p%41"),
             ("redis://me:@h", None, "redis://h:6379/0", "me", ""),

@@ -1,0 +1,404 @@
+//! Detects a CSV or TSV file's separator, header, and key and value columns.
+//!
+//! The layout is inferred from the first records. If it is ambiguous, the user must choose, because
+//! a wrong guess would store every record incorrectly.
+
+use super::csv::{Cell, read_record};
+use super::layout::{DetectionError, InputFormat, Layout, ReadOptions};
+use super::table::{TableLayout, filled, names, separator_name};
+use super::text::{Lines, line_end};
+
+/// The maximum number of records sampled at the start of the file.
+const SAMPLE_RECORDS: usize = 1_000;
+/// A header must be among this many first records.
+const HEADER_WITHIN: usize = 10;
+/// A first line is probably a header if each of its cells has one of these words.
+const COMMON_COLUMN_NAMES: &str = "k v id key name value code title word text description count \
+    price date email type number url sku label user username item product amount qty quantity";
+
+/// Returns the first records, including blank ones, up to a quoting error.
+pub fn sample(text: &[u8], separator: u8) -> Vec<Vec<Cell>> {
+    let mut lines = Lines::unchecked(text);
+    let next = || lines.next().ok()?.and_then(|_| read_record(&mut lines, separator).ok());
+    std::iter::from_fn(next).take(SAMPLE_RECORDS).collect()
+}
+
+fn refuse<T>(message: String, hint: &str) -> Result<T, DetectionError> {
+    Err(DetectionError { message, hint: hint.into() })
+}
+
+pub fn detect_layout(
+    text: &[u8],
+    is_complete: bool,
+    options: &ReadOptions,
+) -> Result<Layout, DetectionError> {
+    // A line that the sample has cut off says nothing about the layout.
+    let end = line_end(text);
+    let last = text.iter().rposition(|byte| *byte == end).filter(|_| !is_complete);
+    let text = last.map_or(text, |last| &text[..=last]);
+    let mut table = find_columns(text, options)?;
+    let records = sample(text, table.separator);
+    let (above, rows) = records.split_at(records.len().min(table.header_records as usize));
+    let header = table.header.as_ref().and(above.last()).map(Vec::as_slice);
+    let rows = Vec::from_iter(rows.iter().map(Vec::as_slice).filter(|cells| filled(cells) > 0));
+    let is_numbered = header.is_none() && options.columns.is_some();
+    if is_numbered {
+        // A later record with more commas may have one in its value, which a tab seldom is.
+        let judged = rows.iter().take(if table.separator == b'\t' { rows.len() } else { 1 });
+        table.width = judged.map(|cells| cells.len()).fold(table.width, usize::max);
+    }
+    let is_tsv = options.format == Some(InputFormat::Tsv);
+    let is_csv = options.format == Some(InputFormat::Csv)
+        || options.separator.is_some()
+        // Columns that were chosen by name end at the next tab.
+        || (header.is_some() && options.columns.is_some())
+        // A spreadsheet wrote a header that has quotes or empty cells.
+        || header.is_some_and(|cells| cells[0].quoted || cells.len() > table.width)
+        || looks_like_csv(&rows);
+    let shape = (table.separator, table.key_column, table.value_column, table.width);
+    let is_plain = shape == (b'\t', 0, 1, 2) && (is_tsv || !is_csv);
+    if header.is_none() && !is_numbered && !is_tsv {
+        check_first_record(&rows, is_plain)?;
+    }
+    table.spaced = table.separator != b'\t' && is_spaced(header.into_iter().chain(rows));
+    Ok(if is_plain { Layout::Lines(table.header_records) } else { Layout::Table(table) })
+}
+
+/// Finds the separator, the header, and the columns of the key and the value.
+fn find_columns(text: &[u8], options: &ReadOptions) -> Result<TableLayout, DetectionError> {
+    let declared = declared_separator(text);
+    let tab = (options.format == Some(InputFormat::Tsv)).then_some(b'\t');
+    let given = options.separator.or(declared).or(tab);
+    let candidates = given.as_ref().map_or(&b"\t;,|"[..], std::slice::from_ref);
+    let numbers = options.columns.as_ref().and_then(column_numbers);
+    if numbers.is_none() {
+        let wanted = options.columns.as_ref().map_or(["key", "value"], |[key, value]| [key, value]);
+        for separator in candidates {
+            if let Some(table) = with_header(text, *separator, wanted)? {
+                return Ok(table);
+            }
+        }
+        if let Some([key, value]) = &options.columns {
+            return refuse(
+                format!("no header with the columns `{key}` and `{value}` was found"),
+                "use the names in the file's header, or column numbers: --columns 1,2",
+            );
+        }
+    }
+    let (key_column, value_column) = numbers.unwrap_or((0, 1));
+    Ok(TableLayout {
+        separator: given.map_or_else(|| choose_separator(text, candidates, options), Ok)?,
+        header_records: u64::from(declared.is_some()),
+        key_column,
+        value_column,
+        width: key_column.max(value_column) + 1,
+        ..TableLayout::default()
+    })
+}
+
+/// Returns the separator declared by an Excel-style first line such as `sep=;`.
+fn declared_separator(text: &[u8]) -> Option<u8> {
+    let text = text.strip_prefix(b"\"").unwrap_or(text);
+    match text.split_at_checked(4)? {
+        (name, [separator, b'"' | b'\r' | b'\n', ..]) if name.eq_ignore_ascii_case(b"sep=") => {
+            Some(*separator)
+        }
+        _ => None,
+    }
+}
+
+/// Parses column numbers, which start at 1, into indexes.
+fn column_numbers(columns: &[String; 2]) -> Option<(usize, usize)> {
+    let index = |text: &String| text.parse::<usize>().ok()?.checked_sub(1);
+    Some((index(&columns[0])?, index(&columns[1])?))
+}
+
+/// Returns the layout if a header names the key and value columns.
+fn with_header(
+    text: &[u8],
+    separator: u8,
+    [key, value]: [&str; 2],
+) -> Result<Option<TableLayout>, DetectionError> {
+    let records = sample(text, separator);
+    let column_of =
+        |cells: &[Cell], name: &str| names(cells).position(|cell| cell.eq_ignore_ascii_case(name));
+    let found =
+        records.iter().take(HEADER_WITHIN).enumerate().find_map(|(index, cells)| {
+            Some((index, column_of(cells, key)?, column_of(cells, value)?))
+        });
+    let Some((index, key_column, value_column)) = found else { return Ok(None) };
+    // Only a title, which has one cell, may precede the header. A wider line may be data.
+    if let Some(above) = records[..index].iter().position(|cells| filled(cells) > 1) {
+        return refuse(
+            format!("line {} comes before the header on line {}", above + 1, index + 1),
+            "remove it, or select the columns by number: --columns 1,2",
+        );
+    }
+    Ok(Some(TableLayout {
+        separator,
+        spaced: false,
+        header_records: index as u64 + 1,
+        key_column,
+        value_column,
+        width: filled(&records[index]),
+        header: Some(names(&records[index]).map(str::to_owned).collect()),
+    }))
+}
+
+/// Chooses the separator in the first line. A tab goes before others unless the file is said to be
+/// CSV. Otherwise it is the one that splits the longest run of records, and then the one between
+/// which cells are quoted.
+fn choose_separator(
+    text: &[u8],
+    candidates: &[u8],
+    options: &ReadOptions,
+) -> Result<u8, DetectionError> {
+    let first = text.trim_ascii_start().split(|byte| matches!(byte, b'\r' | b'\n')).next();
+    let is_csv = options.format == Some(InputFormat::Csv);
+    let Some(first) = first.filter(|line| !line.is_empty() && (is_csv || !line.contains(&b'\t')))
+    else {
+        return Ok(b'\t');
+    };
+    let score = |separator: u8| {
+        let records = sample(text, separator);
+        let run = records.iter().take_while(|cells| cells.len() > 1 || filled(cells) == 0).count();
+        (run, records[..run].iter().flatten().any(|cell| cell.quoted))
+    };
+    let mut found: Vec<((usize, bool), u8)> =
+        candidates.iter().filter(|byte| first.contains(byte)).map(|s| (score(*s), *s)).collect();
+    found.sort_unstable();
+    match found[..] {
+        [] => refuse(
+            format!(
+                "its first line, {:.60}, is not JSON and has no tab, comma, semicolon or |",
+                String::from_utf8_lossy(first)
+            ),
+            "remove the line if it is a title or a comment, or specify the separator, as in \
+             --separator ':'",
+        ),
+        _ if !is_csv && is_title_above_tabs(text) => refuse(
+            format!(
+                "its first line, {:.60}, has no tab, but the others have",
+                String::from_utf8_lossy(first)
+            ),
+            "remove the line if it is a title, or specify the separator, as in --separator ','",
+        ),
+        [.., (shorter, one), (longest, other)] if shorter == longest => refuse(
+            format!(
+                "the separator is ambiguous: it could be {} or {}",
+                separator_name(other),
+                separator_name(one)
+            ),
+            "specify the separator, as in --separator ';'",
+        ),
+        [.., (_, separator)] => Ok(separator),
+    }
+}
+
+/// Whether a tab splits every record after the first.
+fn is_title_above_tabs(text: &[u8]) -> bool {
+    let records = sample(text, b'\t');
+    let mut later = records.iter().filter(|cells| filled(cells) > 0).skip(1).peekable();
+    later.peek().is_some() && later.all(|cells| cells.len() > 1)
+}
+
+/// Whether tab-separated records have the quoting or the empty last column of a spreadsheet.
+fn looks_like_csv(rows: &[&[Cell]]) -> bool {
+    let all = |test: fn(&&[Cell]) -> bool| !rows.is_empty() && rows.iter().all(test);
+    // A cell with both a line break and a tab may be several lines with stray quotes.
+    let has = |cell: &Cell, bytes: &[u8]| cell.text.iter().any(|byte| bytes.contains(byte));
+    let is_evidence =
+        |cell: &Cell| cell.has_needed_quotes() && !(has(cell, b"\r\n") && has(cell, b"\t"));
+    all(|cells| cells[0].quoted)
+        || all(|cells| cells.len() > 2 && filled(cells) <= 2)
+        || rows.iter().copied().flatten().any(is_evidence)
+}
+
+/// Whether a space follows each separator.
+fn is_spaced<'a>(rows: impl Iterator<Item = &'a [Cell]>) -> bool {
+    let cells = rows.flat_map(|cells| &cells[1..]);
+    let cells: Vec<&Cell> = cells.filter(|cell| !cell.quoted && !cell.text.is_empty()).collect();
+    cells.len() > 1 && cells.iter().all(|cell| cell.text.starts_with(b" "))
+}
+
+/// Fails if the first record of a table without a known header has more than a key and a value, or
+/// may be a title or a header. A header has common column names, or the only value that is not a
+/// number.
+fn check_first_record(rows: &[&[Cell]], is_plain_tsv: bool) -> Result<(), DetectionError> {
+    let [first, rest @ ..] = rows else { return Ok(()) };
+    let width = filled(first);
+    if width > 2 && !is_plain_tsv {
+        return refuse(
+            format!("it has {width} columns and no header that names `key` and `value`"),
+            "select the key and value columns by number or name: --columns 1,2",
+        );
+    }
+    let data = if is_plain_tsv { "--format tsv" } else { "--columns 1,2" };
+    if width == 1 && rest.iter().any(|cells| filled(cells) > 1) {
+        return refuse(
+            format!("its first line, {}, has no value", String::from_iter(names(first))),
+            &format!("remove it if it is a title, or use {data} if it is data"),
+        );
+    }
+    let has_number = |cells: &&[Cell]| {
+        names(cells).nth(1).is_some_and(|text| text.replace(',', ".").parse::<f64>().is_ok())
+    };
+    let valued = Vec::from_iter(rest.iter().copied().filter(|cells| filled(cells) > 1));
+    let is_odd = valued.len() > 1 && !has_number(first) && valued.iter().all(has_number);
+    if width > 1 && (is_odd || names(first).all(is_column_name)) {
+        let [key, value] = [0, 1].map(|column| names(first).nth(column).unwrap_or_default());
+        return refuse(
+            format!("its first line, {key},{value}, could be a header or data"),
+            &format!(
+                "{} if it is a header, or use {data} if it is data",
+                header_remedy(key, value)
+            ),
+        );
+    }
+    Ok(())
+}
+
+/// Whether a cell is like `email`, `user_id`, `Product Name` or `keys`.
+fn is_column_name(cell: &str) -> bool {
+    let is_common = |word: &str| {
+        let singular = word.strip_suffix('s').unwrap_or(word);
+        COMMON_COLUMN_NAMES.split(' ').any(|common| common == singular)
+    };
+    let is_letter = |c: char| c.is_alphabetic() || " _-()".contains(c);
+    cell.chars().all(is_letter) && cell.to_lowercase().split([' ', '_', '-']).any(is_common)
+}
+
+/// Says how to skip a header with these two names.
+fn header_remedy(key: &str, value: &str) -> String {
+    let is_usable = |name: &str| !name.is_empty() && !name.contains(',');
+    match (shlex::try_quote(key), shlex::try_quote(value)) {
+        (Ok(one), Ok(other)) if is_usable(key) && is_usable(value) && key != value => {
+            format!("use --columns {one},{other}")
+        }
+        _ => "remove it".to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn describe(text: &str, options: &ReadOptions) -> Result<String, String> {
+        let found = detect_layout(text.as_bytes(), true, options);
+        found
+            .map(|layout| layout.to_string())
+            .map_err(|error| format!("{} -> {}", error.message, error.hint))
+    }
+
+    fn guessed(text: &str) -> Result<String, String> {
+        describe(text, &ReadOptions::default())
+    }
+
+    #[test]
+    fn layout_detection_handles_common_tables() {
+        let (tsv, comma) = ("TSV, no header", "CSV, `,`, 2 columns, no header");
+        for (text, description) in [
+            ("apple\t1\npear\t2\n", tsv),
+            ("apple\tred\tround\npear\tgreen\n", tsv),
+            ("apple\t\"1\"\npear\t\"say \\\"hi\\\"\"\n", tsv),
+            ("", tsv),
+            ("key\tvalue\napple\t1\n", "TSV, header: key, value"),
+            ("apple,1\npear,2\n", comma),
+            ("apple, 1\npear, 2\n", comma),
+            ("apple,\"red, juicy\"\npear,\n\n,,\n", comma),
+            ("sep=;\r\napple;1\r\n", "CSV, `;`, 2 columns, no header"),
+            ("apple;1,50\npear;2\n", "CSV, `;`, 2 columns, no header"),
+            ("apple,\"red; juicy\"\npear,green\n", comma),
+            ("apple;\"1,5\"\npear;\"2,5\"\n", "CSV, `;`, 2 columns, no header"),
+            ("name,Alice\nuser:1,text\n", comma),
+            ("key1,value1\nkey2,value2\n", comma),
+            ("a,x\nb,\"y\tz\"\nc,w\n", comma),
+            ("apple|1\rpear|2\r", "CSV, `|`, 2 columns, no header"),
+            ("apple,\"1\n2\"\rpear,2\r", "CSV, `,`, 2 columns, no header"),
+            ("\"apple\"\t\"1\"\n\"pear\"\t\"2\"\n", "CSV, tab, 2 columns, no header"),
+            ("apple\t\"say \"\"hi\"\"\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
+            ("apple\t\"two\nlines\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
+            ("apple\t\"a\ttab\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
+            ("key\tvalue\t\napple\t1\t\n", "CSV, tab, 2 columns, header: key,value"),
+            ("\"key\"\t\"value\"\n1\t\"a\"\n", "CSV, tab, 2 columns, header: key,value"),
+            ("apple\t1\t\npear\t2\t\n", "CSV, tab, 2 columns, no header"),
+            ("apple\t\npear\t\n", tsv),
+            ("Fruit\n\nKey , Value\napple, 1\n", "CSV, `,`, 2 columns, header: Key,Value"),
+            (
+                "key;note;value\na;b;c\n",
+                "CSV, `;`, 3 columns, header: key,note,value; `key` is the key, `value` the value",
+            ),
+        ] {
+            assert_eq!(guessed(text).as_deref(), Ok(description), "{text}");
+        }
+    }
+
+    #[test]
+    fn ambiguous_layout_fails_with_a_hint() {
+        for (text, expected_message, expected_hint) in [
+            ("a,b;c\nd,e;f\n", "could be `;` or `,`", "--separator"),
+            ("apple;1,50\npear;2,30\n", "could be `;` or `,`", "--separator ';'"),
+            ("Fruit\napple,1\npear,2\n", "its first line, Fruit,", "if it is a title"),
+            ("name\tprice\napple\t1\n", "could be a header or data", "--format tsv"),
+            ("Fruit,\napple,red\n", "its first line, Fruit, has no value", "--columns 1,2"),
+            ("Fruit\t\napple\tred\n", "its first line, Fruit, has no value", "--format tsv"),
+            ("a,b,c\nd,e,f\n", "has 3 columns", "--columns 1,2"),
+            ("name,price\napple,1\n", "could be a header or data", "--columns name,price"),
+            ("fruit,euro\napple,1\npear,2.5\n", "could be a header", "--columns 1,2"),
+            ("fruit,in euro\na,1\nb,2\n", "could be a header", "--columns fruit,'in euro'"),
+            ("fruit;euro, net\na;1\nb;\nc;2\n", "could be a header", "remove it"),
+            ("user_id,Email\n1,a@b\n", "could be a header", "--columns user_id,Email"),
+            ("Product Name\tlabels\na\tb\n", "could be a header", "--format tsv"),
+            ("Fruit, 2024\na\tx,1\nb\ty,2\n", "has no tab, but the others", "is a title"),
+            ("apple=1\npear=2\n", "no tab, comma, semicolon or |", "--separator"),
+            ("a,b\nkey,value\nc,d\n", "line 1 comes before the header", "--columns 1,2"),
+        ] {
+            let description = guessed(text).unwrap_err();
+            let (found, hint) = description.split_once(" -> ").unwrap();
+            assert!(
+                found.contains(expected_message) && hint.contains(expected_hint),
+                "{text}: {description}"
+            );
+        }
+    }
+
+    #[test]
+    fn explicit_columns_and_separator_override_detection() {
+        let columns = |key: &str, value: &str| Some([key.to_owned(), value.to_owned()]);
+        let named =
+            |columns, separator| ReadOptions { columns, separator, ..ReadOptions::default() };
+        let three = "id,name,price\n1,apple,5\n";
+        let by_name =
+            "CSV, `,`, 3 columns, header: id,name,price; `name` is the key, `price` the value";
+        assert_eq!(describe(three, &named(columns("name", "price"), None)).as_deref(), Ok(by_name));
+        let by_number = "CSV, `,`, 3 columns, no header, key in column 3, value in column 1";
+        assert_eq!(describe(three, &named(columns("3", "1"), None)).as_deref(), Ok(by_number));
+        assert!(
+            describe(three, &named(columns("name", "euro"), None)).unwrap_err().contains("`euro`")
+        );
+        let colon = describe("apple:1\npear:2\n", &named(None, Some(b':')));
+        assert_eq!(colon.as_deref(), Ok("CSV, `:`, 2 columns, no header"));
+        let tabs = "key\tvalue\napple\t1\n";
+        assert_eq!(
+            describe(tabs, &named(columns("1", "2"), None)).as_deref(),
+            Ok("TSV, no header")
+        );
+    }
+
+    #[test]
+    fn options_do_not_let_a_tab_join_or_split_cells() {
+        let numbered =
+            ReadOptions { columns: Some(["1", "2"].map(str::to_owned)), ..ReadOptions::default() };
+        let ragged = describe("a\tx\nb\ty\tnote\n", &numbered);
+        assert_eq!(ragged.as_deref(), Ok("CSV, tab, 3 columns, no header"));
+        let named =
+            ReadOptions { columns: Some(["n", "p"].map(str::to_owned)), ..ReadOptions::default() };
+        assert_eq!(
+            describe("n\tp\na\tx\n", &named).as_deref(),
+            Ok("CSV, tab, 2 columns, header: n,p")
+        );
+        let csv = ReadOptions { format: Some(InputFormat::Csv), ..ReadOptions::default() };
+        assert!(describe("a,x\ty\nb,z\tw\n", &csv).unwrap_err().contains("is ambiguous"));
+        assert_eq!(describe("a\tx\n", &csv).as_deref(), Ok("CSV, tab, 2 columns, no header"));
+    }
+}
