@@ -246,46 +246,49 @@ impl CloseReason {
     }
 }
 
-/// This node's current hello, a count of the hellos received from each peer, and the peers that
-/// were refused as too old, shared by all workers. The hello is replaced when the node joins a cluster or receives a newer document.
+/// This node's current hello, and what it has seen of its peers' hellos. All workers share it.
 #[derive(Clone)]
-pub struct LocalHello(
-    Arc<ArcSwap<Hello>>,
-    Arc<Mutex<BTreeMap<NodeId, u64>>>,
-    Arc<Mutex<BTreeSet<NodeId>>>,
-);
+pub struct LocalHello {
+    /// Replaced when the node joins a cluster or receives a newer document.
+    current: Arc<ArcSwap<Hello>>,
+    /// How many hellos each peer has sent.
+    counts: Arc<Mutex<BTreeMap<NodeId, u64>>>,
+    /// The peers that were refused as too old.
+    too_old: Arc<Mutex<BTreeSet<NodeId>>>,
+}
 
 /// Maximum number of peers whose hellos are counted. Beyond it, all counts are reset.
 const TRACKED_PEERS_MAX: usize = 4_096;
 
 impl LocalHello {
     pub fn new(hello: Hello) -> Self {
-        Self(Arc::new(ArcSwap::from_pointee(hello)), Arc::default(), Arc::default())
+        let current = Arc::new(ArcSwap::from_pointee(hello));
+        Self { current, counts: Arc::default(), too_old: Arc::default() }
     }
 
     pub fn hello(&self) -> Arc<Hello> {
-        self.0.load_full()
+        self.current.load_full()
     }
 
     pub fn node(&self) -> NodeId {
-        self.0.load().node
+        self.current.load().node
     }
 
     /// Sets the cluster and cluster document that later hellos announce. Existing connections stay
     /// open, unless their peer turns out to belong to another cluster.
     pub fn set_document(&self, cluster: ClusterId, epoch: u64, document_hash: [u8; 32]) {
-        self.0.rcu(|old| Hello { cluster, epoch, document_hash, ..(**old).clone() });
+        self.current.rcu(|old| Hello { cluster, epoch, document_hash, ..(**old).clone() });
     }
 
     /// Refuses peers that do not support `level`, also on connections that are open.
     pub fn require_level(&self, level: FeatureLevel) {
         let protocol_min = level.0.max(PROTOCOL_MIN);
-        self.0.rcu(|old| Hello { protocol_min, ..(**old).clone() });
+        self.current.rcu(|old| Hello { protocol_min, ..(**old).clone() });
     }
 
     /// Returns what to send to a peer that has connected with `hello`, and is refused for `reason`.
     pub(super) fn refuse(&self, hello: &Hello, reason: CloseReason) -> CloseReason {
-        let mut too_old = self.2.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut too_old = self.too_old.lock().unwrap_or_else(PoisonError::into_inner);
         if matches!(reason, CloseReason::TooOld { .. }) && too_old.len() < TRACKED_PEERS_MAX {
             too_old.insert(hello.node);
         }
@@ -294,12 +297,12 @@ impl LocalHello {
 
     /// Whether `node` has connected since the start, and was too old for this one.
     pub fn has_refused_as_too_old(&self, node: NodeId) -> bool {
-        self.2.lock().unwrap_or_else(PoisonError::into_inner).contains(&node)
+        self.too_old.lock().unwrap_or_else(PoisonError::into_inner).contains(&node)
     }
 
     /// Records that `node` connected to this node, which shows that it is up.
     pub(super) fn record_hello(&self, node: NodeId) {
-        let mut counts = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         if counts.len() >= TRACKED_PEERS_MAX && !counts.contains_key(&node) {
             counts.clear();
         }
@@ -308,13 +311,13 @@ impl LocalHello {
 
     /// Returns how often `node` has connected to this node.
     pub(super) fn hello_count(&self, node: NodeId) -> u64 {
-        let counts = self.1.lock().unwrap_or_else(PoisonError::into_inner);
+        let counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         counts.get(&node).copied().unwrap_or(0)
     }
 
     /// Checks that a connected peer is still of this cluster and its feature level.
     pub fn check_cluster(&self, other: &Hello) -> Result<(), CloseReason> {
-        self.0.load().check_cluster(other)
+        self.current.load().check_cluster(other)
     }
 }
 

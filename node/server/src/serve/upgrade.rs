@@ -34,7 +34,7 @@ pub enum SkippedUpgrade {
          was changed. try: run 0.9 on every node, without node.feature_level_max and \
          KVASIR_FEATURE_LEVEL_MAX, until `kvasir status` shows level 9, and then upgrade"
     )]
-    Held,
+    LevelMaxTooLow,
     #[error(
         "this node's cluster is at feature level 8, and its seed {0} runs a version before 0.9 or \
          holds that level. Nothing was changed. try: {STEPS}. If that seed is no member, remove \
@@ -63,7 +63,7 @@ pub(super) async fn check(config: &Config, world: &World) -> Result<(), SkippedU
         return Ok(());
     };
     if config.node.feature_level_max.is_some_and(|level| level < FeatureLevel::OLDEST.0) {
-        return Err(SkippedUpgrade::Held);
+        return Err(SkippedUpgrade::LevelMaxTooLow);
     }
     match older_seed(config, world, &document).await {
         Some(seed) => Err(SkippedUpgrade::OlderSeed(seed)),
@@ -92,8 +92,8 @@ pub(super) async fn watch(control: &Control) -> SkippedUpgrade {
     }
 }
 
-/// Returns a seed that keeps the level from rising. It is asked under a random ID,
-/// so that it does not take this node for running.
+/// Returns a seed that keeps the level from rising. It is asked under a random ID, so that it does
+/// not take this node for running.
 async fn older_seed(config: &Config, world: &World, document: &SealedDocument) -> Option<String> {
     let node = NodeId::from_random(&mut SmallRng::seed_from_u64(!world.seed));
     let me = LocalHello::new(Hello { cluster: document.cluster_id, ..Hello::blank(node, 0, 0) });
