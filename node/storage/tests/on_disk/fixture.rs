@@ -9,8 +9,6 @@
 //! Never regenerate it. A change that cannot read it breaks the format, and needs a new version
 //! alongside the old one. `KVASIR_WRITE_FIXTURE=DIR` writes the fixture for a new version.
 
-#![allow(clippy::unwrap_used)]
-
 use bytes::Bytes;
 use kvasir_storage::{
     Change, Compression, Decoded, Durability, Edit, Lane, Manual, Observer, ReadError, RealDisk,

@@ -1,8 +1,6 @@
 //! Several threads share one on-disk store during constant flushes and compactions. Each thread
 //! owns some keys, and must always read its latest write.
 
-#![allow(clippy::unwrap_used)]
-
 use bytes::Bytes;
 use kvasir_storage::{
     Change, Durability, NoObserver, OpenError, RealDisk, Store, StoreOptions, TableKey, Threads,
