@@ -33,9 +33,7 @@ pub struct BucketList {
     /// The settings of every bucket that is not listed.
     pub defaults: BucketSettings,
     pub buckets: BTreeMap<BucketName, BucketSettings>,
-    /// Nodes before 0.7 omit this.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub cluster: Option<ClusterIdentity>,
+    pub cluster: ClusterIdentity,
     /// Unfinished restores.
     #[serde(default, skip_serializing_if = "RestoreLocks::is_empty")]
     pub restores: RestoreLocks,
@@ -89,7 +87,7 @@ impl BucketList {
         let buckets = document.buckets.iter().map(|(name, own)| (name.clone(), own.effective()));
         let (defaults, buckets) = (document.defaults.effective(), buckets.collect());
         let cluster =
-            Some(ClusterIdentity { id: document.cluster_id, name: document.cluster_name.clone() });
+            ClusterIdentity { id: document.cluster_id, name: document.cluster_name.clone() };
         Self {
             epoch: document.epoch,
             defaults,

@@ -245,8 +245,7 @@ async fn clear(Clear { bucket, yes, options }: &Clear) -> Result<Exit, Failure> 
             .filter(|usage| usage.complete)
             .and_then(|mut usage| usage.buckets.remove(bucket.as_bytes()));
         let keys = keys.map_or(String::new(), |usage| format!(" {}", output::grouped(usage.keys)));
-        let cluster =
-            list.cluster.map_or(String::new(), |cluster| format!(" in cluster {cluster}"));
+        let cluster = format!(" in cluster {}", list.cluster);
         if !output::confirm(&format!(
             "remove all{keys} keys of bucket `{name}`{cluster}? This cannot be undone."
         ))? {

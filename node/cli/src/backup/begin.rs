@@ -85,7 +85,7 @@ pub fn new_manifest(arguments: &Create, cluster: BucketList, started_ms: u64) ->
         format: FORMAT,
         id: format!("{:016x}", rand::random::<u64>()),
         kvasir: env!("CARGO_PKG_VERSION").to_owned(),
-        cluster: cluster.cluster,
+        cluster: Some(cluster.cluster),
         run: arguments.run.clone(),
         survivors: match arguments.r {
             ReadLevel::Quorum => Survivors::default(),

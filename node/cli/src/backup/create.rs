@@ -163,7 +163,7 @@ async fn copy(
     run.copy_all_parts(manifest, arguments.parallel as usize).await?;
     let BucketList { cluster, buckets, fence_floor_us, .. } = fetch_cluster_state(client).await?;
     manifest.fence_floor_us = manifest.fence_floor_us.max(fence_floor_us);
-    if cluster != manifest.cluster {
+    if Some(cluster) != manifest.cluster {
         manifest.chunks.clear();
         let message = "the servers now belong to a different cluster than when the backup began";
         return Err(Failure::error(message, "pass only nodes of one cluster to --server"));

@@ -19,7 +19,7 @@ pub struct ImportStart {
 
 impl ImportStart {
     pub fn at(now: &BucketList) -> Self {
-        Self { cluster: now.cluster.as_ref().map(|found| found.id.to_string()), epoch: now.epoch }
+        Self { cluster: Some(now.cluster.id.to_string()), epoch: now.epoch }
     }
 
     /// Returns why keys that were stored since this start may be missing now.

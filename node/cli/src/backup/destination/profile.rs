@@ -1,7 +1,8 @@
 //! One profile of `~/.aws/config` and `~/.aws/credentials`.
 //!
-//! The files are not plain INI: indentation nests a setting under a service. `rust-ini` discards
-//! it, so the endpoint or region of another service would be taken for that of S3.
+//! The files are not plain INI: deeper indentation nests a setting under a service. `rust-ini` has
+//! two modes, and both misread them. One ignores indentation, so another service's endpoint is taken
+//! for that of S3. The other joins all settings of a profile that is indented as a whole.
 
 use std::collections::BTreeMap;
 
@@ -50,4 +51,17 @@ fn section(text: &str, kind: &str, name: &str) -> Option<Profile> {
         }
     }
     found
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_deeper_indentation_nests_a_setting() {
+        let config = "[default]\n  output = json\n  ec2 =\n    region = us\n  region = eu\n";
+        let expected = [("output", "json"), ("ec2.region", "us"), ("region", "eu")];
+        let expected = Profile::from(expected.map(|(name, value)| (name.into(), value.into())));
+        assert_eq!(find("default", config, ""), Some(expected));
+    }
 }
