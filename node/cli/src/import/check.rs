@@ -57,11 +57,13 @@ pub fn check(arguments: &Import) -> Result<CheckedInput, Failure> {
         Failure::error(format!("{}: {}", file.display(), error.message), error.hint)
     })?;
     eprintln!("{}: {}{layout}", file.display(), input.describe());
+    let is_raw = is_literal || encoding == TextEncoding::Bytes;
     let parse_options = ParseOptions {
         line_end: line_end(&sample),
         encoding,
         is_literal,
         has_columns: columns.is_some(),
+        keeps_carriage_returns: is_raw && matches!(layout, Layout::Lines(_)),
     };
     let source = || RecordReader::new(input.text(), &layout, parse_options);
     let mut search = DuplicateSearch::new(RandomState::new().hash_one(&sample));

@@ -24,6 +24,19 @@ impl Cell {
     pub fn has_needed_quotes(&self) -> bool {
         self.quoted && self.text.iter().any(|byte| matches!(byte, b'"' | b'\t' | b'\r' | b'\n'))
     }
+
+    /// Whether the cell could be several lines of TSV between two stray quotes.
+    pub fn may_be_several_records(&self) -> bool {
+        self.quoted
+            && self.text.contains(&b'\t')
+            && self.text.iter().any(|byte| matches!(byte, b'\r' | b'\n'))
+    }
+}
+
+/// Splits a line at its tabs, with quotes as data.
+pub fn split_at_tabs(line: &[u8]) -> Vec<Cell> {
+    let cells = line.split(|byte| *byte == b'\t');
+    cells.map(|text| Cell { text: text.to_vec(), quoted: false }).collect()
 }
 
 /// Reads the record that begins on the current line. Spaces around a quoted cell are dropped.

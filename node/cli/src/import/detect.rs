@@ -3,9 +3,9 @@
 //! The layout is inferred from the first records. If it is ambiguous, the user must choose, because
 //! a wrong guess would store every record incorrectly.
 
-use super::csv::{Cell, read_record};
+use super::csv::{Cell, read_record, split_at_tabs};
 use super::layout::{DetectionError, InputFormat, Layout, ReadOptions};
-use super::table::{TableLayout, filled, names, separator_name};
+use super::table::{Quotes, TableLayout, filled, names, separator_name};
 use super::text::{Lines, line_end};
 
 /// The maximum number of records sampled at the start of the file.
@@ -14,12 +14,20 @@ const SAMPLE_RECORDS: usize = 1_000;
 const HEADER_WITHIN: usize = 10;
 /// A first line is probably a header if each of its cells has one of these words.
 const COMMON_COLUMN_NAMES: &str = "k v id key name value code title word text description count \
-    price date email type number url sku label user username item product amount qty quantity";
+    price date email type number url sku label user username item product amount qty quantity \
+    city country";
 
 /// Returns the first records, including blank ones, up to a quoting error.
 pub fn sample(text: &[u8], separator: u8) -> Vec<Vec<Cell>> {
     let mut lines = Lines::unchecked(text);
     let next = || lines.next().ok()?.and_then(|_| read_record(&mut lines, separator).ok());
+    std::iter::from_fn(next).take(SAMPLE_RECORDS).collect()
+}
+
+/// Like [`sample`], for lines in which quotes are data.
+fn sample_lines(text: &[u8]) -> Vec<Vec<Cell>> {
+    let mut lines = Lines::unchecked(text);
+    let next = || lines.next().ok()?.map(|_| split_at_tabs(lines.text()));
     std::iter::from_fn(next).take(SAMPLE_RECORDS).collect()
 }
 
@@ -37,31 +45,40 @@ pub fn detect_layout(
     let last = text.iter().rposition(|byte| *byte == end).filter(|_| !is_complete);
     let text = last.map_or(text, |last| &text[..=last]);
     let mut table = find_columns(text, options)?;
-    let records = sample(text, table.separator);
+    let is_tsv = options.format == Some(InputFormat::Tsv) && table.separator == b'\t';
+    let records = if is_tsv { sample_lines(text) } else { sample(text, table.separator) };
     let (above, rows) = records.split_at(records.len().min(table.header_records as usize));
     let header = table.header.as_ref().and(above.last()).map(Vec::as_slice);
     let rows = Vec::from_iter(rows.iter().map(Vec::as_slice).filter(|cells| filled(cells) > 0));
     let is_numbered = header.is_none() && options.columns.is_some();
     if is_numbered {
+        table.width = table.width.max(rows.first().map_or(0, |cells| cells.len()));
+    }
+    let is_pair = (table.key_column, table.value_column, table.width) == (0, 1, 2);
+    let is_csv = options.format == Some(InputFormat::Csv) || options.separator.is_some();
+    // A spreadsheet wrote a header that has quotes or empty cells.
+    let is_sheet = header.is_some_and(|cells| cells[0].quoted || cells.len() > table.width);
+    table.quotes = match table.separator {
+        _ if is_tsv => Quotes::Data,
+        b'\t' if is_csv => Quotes::Enclose,
+        b'\t' if is_pair && !is_sheet && !looks_like_csv(&rows) => Quotes::Data,
+        b'\t' => Quotes::Guessed,
+        _ => Quotes::Enclose,
+    };
+    if header.is_none() && !is_numbered && options.format != Some(InputFormat::Tsv) {
+        check_first_record(&rows, table.quotes == Quotes::Data)?;
+    }
+    let is_named = header.is_some() && options.columns.is_some();
+    if is_pair && table.quotes == Quotes::Data && !is_named {
+        return Ok(Layout::Lines(table.header_records));
+    }
+    if table.separator != b'\t' {
+        table.spaced = is_spaced(header.into_iter().chain(rows));
+    } else if is_numbered {
         // A later record with more commas may have one in its value, which a tab seldom is.
-        let judged = rows.iter().take(if table.separator == b'\t' { rows.len() } else { 1 });
-        table.width = judged.map(|cells| cells.len()).fold(table.width, usize::max);
+        table.width = rows.iter().map(|cells| cells.len()).fold(table.width, usize::max);
     }
-    let is_tsv = options.format == Some(InputFormat::Tsv);
-    let is_csv = options.format == Some(InputFormat::Csv)
-        || options.separator.is_some()
-        // Columns that were chosen by name end at the next tab.
-        || (header.is_some() && options.columns.is_some())
-        // A spreadsheet wrote a header that has quotes or empty cells.
-        || header.is_some_and(|cells| cells[0].quoted || cells.len() > table.width)
-        || looks_like_csv(&rows);
-    let shape = (table.separator, table.key_column, table.value_column, table.width);
-    let is_plain = shape == (b'\t', 0, 1, 2) && (is_tsv || !is_csv);
-    if header.is_none() && !is_numbered && !is_tsv {
-        check_first_record(&rows, is_plain)?;
-    }
-    table.spaced = table.separator != b'\t' && is_spaced(header.into_iter().chain(rows));
-    Ok(if is_plain { Layout::Lines(table.header_records) } else { Layout::Table(table) })
+    Ok(Layout::Table(table))
 }
 
 /// Finds the separator, the header, and the columns of the key and the value.
@@ -120,12 +137,14 @@ fn with_header(
     [key, value]: [&str; 2],
 ) -> Result<Option<TableLayout>, DetectionError> {
     let records = sample(text, separator);
-    let column_of =
-        |cells: &[Cell], name: &str| names(cells).position(|cell| cell.eq_ignore_ascii_case(name));
-    let found =
-        records.iter().take(HEADER_WITHIN).enumerate().find_map(|(index, cells)| {
-            Some((index, column_of(cells, key)?, column_of(cells, value)?))
-        });
+    let column_of = |cells: &[Cell], name: &str| {
+        let exact = names(cells).position(|cell| cell == name);
+        exact.or_else(|| names(cells).position(|cell| cell.eq_ignore_ascii_case(name)))
+    };
+    let found = records.iter().take(HEADER_WITHIN).enumerate().find_map(|(index, cells)| {
+        let (key, value) = (column_of(cells, key)?, column_of(cells, value)?);
+        (key != value).then_some((index, key, value))
+    });
     let Some((index, key_column, value_column)) = found else { return Ok(None) };
     // Only a title, which has one cell, may precede the header. A wider line may be data.
     if let Some(above) = records[..index].iter().position(|cells| filled(cells) > 1) {
@@ -136,6 +155,7 @@ fn with_header(
     }
     Ok(Some(TableLayout {
         separator,
+        quotes: Quotes::Enclose,
         spaced: false,
         header_records: index as u64 + 1,
         key_column,
@@ -205,10 +225,7 @@ fn is_title_above_tabs(text: &[u8]) -> bool {
 /// Whether tab-separated records have the quoting or the empty last column of a spreadsheet.
 fn looks_like_csv(rows: &[&[Cell]]) -> bool {
     let all = |test: fn(&&[Cell]) -> bool| !rows.is_empty() && rows.iter().all(test);
-    // A cell with both a line break and a tab may be several lines with stray quotes.
-    let has = |cell: &Cell, bytes: &[u8]| cell.text.iter().any(|byte| bytes.contains(byte));
-    let is_evidence =
-        |cell: &Cell| cell.has_needed_quotes() && !(has(cell, b"\r\n") && has(cell, b"\t"));
+    let is_evidence = |cell: &Cell| cell.has_needed_quotes() && !cell.may_be_several_records();
     all(|cells| cells[0].quoted)
         || all(|cells| cells.len() > 2 && filled(cells) <= 2)
         || rows.iter().copied().flatten().any(is_evidence)
@@ -258,19 +275,22 @@ fn check_first_record(rows: &[&[Cell]], is_plain_tsv: bool) -> Result<(), Detect
     Ok(())
 }
 
-/// Whether a cell is like `email`, `user_id`, `Product Name` or `keys`.
+/// Whether a cell is like `email`, `user_id`, `fullName`, `Product Name` or `keys`.
 fn is_column_name(cell: &str) -> bool {
     let is_common = |word: &str| {
         let singular = word.strip_suffix('s').unwrap_or(word);
         COMMON_COLUMN_NAMES.split(' ').any(|common| common == singular)
     };
     let is_letter = |c: char| c.is_alphabetic() || " _-()".contains(c);
-    cell.chars().all(is_letter) && cell.to_lowercase().split([' ', '_', '-']).any(is_common)
+    let last_hump =
+        cell.rfind(char::is_uppercase).map(|at| &cell[at..]).filter(|hump| hump.len() > 1);
+    let mut words = cell.split([' ', '_', '-']).chain(last_hump);
+    cell.chars().all(is_letter) && words.any(|word| is_common(&word.to_lowercase()))
 }
 
 /// Says how to skip a header with these two names.
 fn header_remedy(key: &str, value: &str) -> String {
-    let is_usable = |name: &str| !name.is_empty() && !name.contains(',');
+    let is_usable = |name: &str| !name.is_empty() && !name.starts_with('-') && !name.contains(',');
     match (shlex::try_quote(key), shlex::try_quote(value)) {
         (Ok(one), Ok(other)) if is_usable(key) && is_usable(value) && key != value => {
             format!("use --columns {one},{other}")
@@ -348,6 +368,7 @@ mod tests {
             ("fruit,in euro\na,1\nb,2\n", "could be a header", "--columns fruit,'in euro'"),
             ("fruit;euro, net\na;1\nb;\nc;2\n", "could be a header", "remove it"),
             ("user_id,Email\n1,a@b\n", "could be a header", "--columns user_id,Email"),
+            ("userId,fullName\n1,Ann\n", "could be a header", "--columns userId,fullName"),
             ("Product Name\tlabels\na\tb\n", "could be a header", "--format tsv"),
             ("Fruit, 2024\na\tx,1\nb\ty,2\n", "has no tab, but the others", "is a title"),
             ("apple=1\npear=2\n", "no tab, comma, semicolon or |", "--separator"),
@@ -390,13 +411,10 @@ mod tests {
         let numbered =
             ReadOptions { columns: Some(["1", "2"].map(str::to_owned)), ..ReadOptions::default() };
         let ragged = describe("a\tx\nb\ty\tnote\n", &numbered);
-        assert_eq!(ragged.as_deref(), Ok("CSV, tab, 3 columns, no header"));
+        assert_eq!(ragged.as_deref(), Ok("TSV, no header"));
         let named =
             ReadOptions { columns: Some(["n", "p"].map(str::to_owned)), ..ReadOptions::default() };
-        assert_eq!(
-            describe("n\tp\na\tx\n", &named).as_deref(),
-            Ok("CSV, tab, 2 columns, header: n,p")
-        );
+        assert_eq!(describe("n\tp\na\tx\n", &named).as_deref(), Ok("TSV, 2 columns, header: n,p"));
         let csv = ReadOptions { format: Some(InputFormat::Csv), ..ReadOptions::default() };
         assert!(describe("a,x\ty\nb,z\tw\n", &csv).unwrap_err().contains("is ambiguous"));
         assert_eq!(describe("a\tx\n", &csv).as_deref(), Ok("CSV, tab, 2 columns, no header"));

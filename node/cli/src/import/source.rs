@@ -2,10 +2,11 @@
 
 use std::io::BufRead;
 
-use super::csv::read_record;
+use super::csv::{Cell, read_record, split_at_tabs};
 use super::elements::{JsonElement, JsonSplitter, ParseError};
 use super::layout::Layout;
 use super::line::{Pair, parse_fields, parse_member, parse_object};
+use super::table::{Quotes, TableLayout};
 use super::text::{Lines, ParseOptions, RECORD_MAX_BYTES, SourceError, check_text, malformed};
 use super::tsv::TsvParser;
 
@@ -64,7 +65,7 @@ impl RecordReader {
                 }
                 let pair = match &self.layout {
                     Layout::Table(table) => {
-                        let cells = read_record(lines, table.separator)?;
+                        let cells = read_cells(lines, table, &mut self.tsv, options)?;
                         match number < table.header_records {
                             true => None,
                             false => malformed(line, table.pair(cells))?,
@@ -106,6 +107,25 @@ impl RecordReader {
     }
 }
 
+/// Reads the record of a table that begins on the current line.
+fn read_cells(
+    lines: &mut Lines<impl BufRead>,
+    table: &TableLayout,
+    tsv: &mut TsvParser,
+    options: ParseOptions,
+) -> Result<Vec<Cell>, SourceError> {
+    let line = lines.number;
+    if table.quotes == Quotes::Data {
+        tsv.check_quotes(lines.text(), line, options)?;
+        return Ok(split_at_tabs(lines.text()));
+    }
+    let cells = read_record(lines, table.separator)?;
+    if table.quotes == Quotes::Guessed && cells.iter().any(Cell::may_be_several_records) {
+        return Err(SourceError::AmbiguousQuotes { line });
+    }
+    Ok(cells)
+}
+
 /// Estimates the memory that a pair occupies while in flight.
 pub fn memory_size(pair: &Pair) -> usize {
     pair.key.len() + pair.value_bytes() + 256
@@ -120,10 +140,8 @@ mod tests {
     use crate::import::layout::ReadOptions;
 
     const STRICT: ParseOptions = ParseOptions {
-        line_end: b'\n',
         encoding: TextEncoding::Encoded(encoding_rs::UTF_8),
-        is_literal: false,
-        has_columns: false,
+        ..ParseOptions::unchecked(b'\n')
     };
 
     fn source(text: &'static [u8]) -> RecordReader {
@@ -207,23 +225,6 @@ mod tests {
             positions(b"[{\"key\":1,\"value\":2},\n{\"key\":2,\"value\":2}]\n"),
             [(0, 1, 20), (1, 2, 41)]
         );
-    }
-
-    #[test]
-    fn raw_bytes_keep_a_carriage_return_unless_first_line_is_crlf() {
-        let literal = ParseOptions { is_literal: true, ..STRICT };
-        let bytes = ParseOptions { encoding: TextEncoding::Bytes, ..STRICT };
-        let (mixed, crlf) = (&b"a\t1\nb\t2\r\n"[..], &b"a\t1\r\nb\t2\r\n"[..]);
-        for (text, options, value) in [
-            (mixed, literal, "2\r"),
-            (mixed, bytes, "2\r"),
-            (crlf, literal, "2"),
-            (crlf, bytes, "2"),
-        ] {
-            let mut source = RecordReader::new(Box::new(text), &Layout::Lines(0), options);
-            source.next().unwrap();
-            assert_eq!(source.next().unwrap().unwrap().pair.unwrap().values[0].bytes, value);
-        }
     }
 
     #[test]

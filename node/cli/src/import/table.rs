@@ -1,4 +1,4 @@
-//! Takes the key and the value from a record of a CSV file.
+//! Takes the key and the value from a record that has been split into cells.
 
 use std::fmt;
 
@@ -6,9 +6,22 @@ use super::csv::Cell;
 use super::line::{ImportValue, Pair, pair};
 use crate::output::counted;
 
+/// What the quotes around a cell mean.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Quotes {
+    /// They enclose the cell, as in CSV.
+    #[default]
+    Enclose,
+    /// They seem to enclose the cells between tabs, but the user has not said so.
+    Guessed,
+    /// They are part of the cell.
+    Data,
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TableLayout {
     pub separator: u8,
+    pub quotes: Quotes,
     /// Whether a space follows every separator and is part of it.
     pub spaced: bool,
     /// The number of records before the data, up to and including the header.
@@ -83,7 +96,10 @@ pub fn separator_name(separator: u8) -> String {
 
 impl fmt::Display for TableLayout {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "CSV, {}, {} columns, ", separator_name(self.separator), self.width)?;
+        match self.quotes {
+            Quotes::Data => write!(f, "TSV, {} columns, ", self.width)?,
+            _ => write!(f, "CSV, {}, {} columns, ", separator_name(self.separator), self.width)?,
+        }
         let Some(header) = &self.header else {
             f.write_str("no header")?;
             return match (self.key_column, self.value_column) {

@@ -301,6 +301,40 @@ fn import_reads_common_encodings_and_gzip() {
 }
 
 #[test]
+fn options_decide_about_quotes_and_carriage_returns() {
+    let ditto = "key\tvalue\tnote\na\t\"1\"\t\"\nb\t2\t\"\n";
+    let cases: [(&str, &str, Result<&[&str], &str>); 13] = [
+        ("id\ttitle\na\t\"x\"\nb\t\"y\" z\n", "--columns id,title", Ok(&["\"x\"", "\"y\" z"])),
+        ("id\ttitle\na\t\"x\nb\ty\"\n", "--columns id,title", Err("line 2: ambiguous quotes")),
+        ("key\tvalue\tnote\na\t\"x, y\"\tn\n", "", Ok(&["x, y"])),
+        (ditto, "", Err("line 2: ambiguous quotes")),
+        (ditto, "--format tsv", Ok(&["\"1\"", "2"])),
+        (ditto, "--format csv", Ok(&["1"])),
+        ("\"x\" y\ta\tn\n", "--format tsv --columns 2,1", Ok(&["\"x\" y"])),
+        ("a\tx\nb\ty\tnote\n", "--columns 1,2", Ok(&["x", "y"])),
+        ("code,CODE\nde,DE\n", "--columns code,CODE", Ok(&["DE"])),
+        ("a\t1\nb\t2\r\n", "--format tsv", Ok(&["1", "2\r"])),
+        ("a\t1\r\nb\t2\r\n", "--format tsv", Ok(&["1", "2"])),
+        ("a\t1\nb\t2\r\n", "--encoding bytes", Ok(&["1", "2\r"])),
+        ("key,value\na,1\r\n", "--encoding bytes", Ok(&["1"])),
+    ];
+    run(async {
+        let (dir, server) = (tempfile::tempdir().unwrap(), Rc::new(FakeServer::default()));
+        let (file, url) = (dir.path().join("file"), server.clone().serve().await);
+        for (text, options, expected) in cases {
+            std::fs::write(&file, text).unwrap();
+            let result = start(&file, &url, &Vec::from_iter(options.split_whitespace())).await;
+            let stored = Vec::from_iter(server.stored.take().into_values());
+            assert_eq!(stored, expected.unwrap_or_default(), "{text:?} {options}");
+            match expected {
+                Ok(_) => assert_eq!(result, Ok(Exit::Ok), "{text:?}"),
+                Err(cause) => assert!(result.unwrap_err().message.contains(cause), "{text:?}"),
+            }
+        }
+    });
+}
+
+#[test]
 fn raw_bytes_may_contain_zeros() {
     run(async {
         let (dir, server) = (tempfile::tempdir().unwrap(), Rc::new(FakeServer::default()));

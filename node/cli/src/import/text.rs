@@ -40,6 +40,17 @@ pub struct ParseOptions {
     pub is_literal: bool,
     /// Whether `--columns` was given. A value of TSV then ends at the next tab.
     pub has_columns: bool,
+    /// Whether a carriage return at the end of a line is data, unless the first line has one.
+    pub keeps_carriage_returns: bool,
+}
+
+impl ParseOptions {
+    /// Returns the defaults, without a check of the encoding.
+    pub const fn unchecked(line_end: u8) -> Self {
+        let (is_literal, has_columns, keeps_carriage_returns) = (false, false, false);
+        let encoding = TextEncoding::Bytes;
+        Self { line_end, encoding, is_literal, has_columns, keeps_carriage_returns }
+    }
 }
 
 /// Returns the byte that ends lines: a carriage return if there is no line feed outside quotes.
@@ -77,17 +88,13 @@ pub struct Lines<R> {
 impl<'a> Lines<&'a [u8]> {
     /// Reads a piece of text without checking its encoding.
     pub fn unchecked(text: &'a [u8]) -> Self {
-        let (line_end, encoding) = (line_end(text), TextEncoding::Bytes);
-        let options = ParseOptions { line_end, encoding, is_literal: false, has_columns: false };
-        Self { strips_carriage_returns: true, ..Self::new(text, options) }
+        Self::new(text, ParseOptions::unchecked(line_end(text)))
     }
 }
 
 impl<R: BufRead> Lines<R> {
     pub fn new(reader: R, options: ParseOptions) -> Self {
-        // In raw bytes, a carriage return at the end of a line is data unless the first has one.
-        let is_raw = options.is_literal || options.encoding == TextEncoding::Bytes;
-        let (strips_carriage_returns, line) = (!is_raw, Vec::new());
+        let (strips_carriage_returns, line) = (!options.keeps_carriage_returns, Vec::new());
         let (number, bytes, length_without_ending) = (0, 0, 0);
         Self {
             reader,

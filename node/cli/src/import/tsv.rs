@@ -20,13 +20,19 @@ impl TsvParser {
         line: u64,
         options: ParseOptions,
     ) -> Result<Pair, SourceError> {
-        if !options.is_literal {
-            self.check_quotes(text, line)?;
-        }
+        self.check_quotes(text, line, options)?;
         malformed(line, split(text, options))
     }
 
-    fn check_quotes(&mut self, text: &[u8], line: u64) -> Result<(), SourceError> {
+    pub fn check_quotes(
+        &mut self,
+        text: &[u8],
+        line: u64,
+        options: ParseOptions,
+    ) -> Result<(), SourceError> {
+        if options.is_literal {
+            return Ok(());
+        }
         if let Some(opened) = self.open_quote {
             match closing_quote(text).map(|at| &text[at + 1..]) {
                 None => {}
@@ -68,14 +74,8 @@ fn split(text: &[u8], options: ParseOptions) -> Result<Pair, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::import::input::TextEncoding;
 
-    const PLAIN: ParseOptions = ParseOptions {
-        line_end: b'\n',
-        encoding: TextEncoding::Bytes,
-        is_literal: false,
-        has_columns: false,
-    };
+    const PLAIN: ParseOptions = ParseOptions::unchecked(b'\n');
 
     fn values(text: &str, options: ParseOptions) -> Result<Vec<Bytes>, String> {
         let mut parser = TsvParser::default();
