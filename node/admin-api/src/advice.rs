@@ -46,6 +46,7 @@ impl Status {
         let steps = [
             answered_by_given_up,
             unfinished_upgrade,
+            older_member,
             disputed_time,
             lost_majority,
             failing_disk,
@@ -83,6 +84,17 @@ impl Status {
 fn unfinished_upgrade(status: &Status) -> Option<Advice> {
     let level = status.feature_level.as_ref()?.current;
     (level < FeatureLevel::OLDEST).then(|| say(FINISH_UPGRADE.to_owned()))
+}
+
+/// Precedes the advice to replace or recover, which would give up the writes on a sound volume.
+fn older_member(status: &Status) -> Option<Advice> {
+    let refused = &status.feature_level.as_ref()?.refused;
+    (!refused.is_empty()).then(|| {
+        say(format!(
+            "the version of {} is too old: start this version there, on the same data directory",
+            nodes(refused)
+        ))
+    })
 }
 
 /// Precedes the advice to recover, since no data is missing.

@@ -103,7 +103,7 @@ fn feature_level(level: &FeatureLevelStatus) -> String {
         text += &format!("\n    {reason} {}", nodes.join(", "));
     }
     for node in refused.iter().copied().map(short_id) {
-        text += &format!("\n  node {node} is refused as too old. try: start it on 0.{current}");
+        text += &format!("\n  node {node} is refused as too old. try: start it on 0.{supported}");
     }
     text
 }

@@ -173,10 +173,11 @@ pub fn status(control: &Control) -> Option<FeatureLevelStatus> {
 }
 
 fn refused_members(control: &Control, document: &Document) -> Vec<NodeId> {
-    let gossip = control.gossip.borrow();
-    let down = gossip.contacts().filter(|contact| !contact.status.is_up());
-    down.map(|contact| contact.profile.id)
-        .filter(|node| document.members.contains_key(node))
-        .filter(|node| gossip.peer_address(*node).is_some_and(|at| control.peers.is_too_old(at)))
-        .collect()
+    let (gossip, inbound) = (control.gossip.borrow(), control.me.refused_as_too_old());
+    let is_up = |node| gossip.contacts().any(|one| one.profile.id == node && one.status.is_up());
+    let is_refused = |node: &NodeId| {
+        inbound.contains(node)
+            || gossip.peer_address(*node).is_some_and(|at| control.peers.is_too_old(at))
+    };
+    document.members.keys().copied().filter(is_refused).filter(|node| !is_up(*node)).collect()
 }

@@ -13,8 +13,9 @@
 //! If two other processes share an id, only the one that gossip lists may send data while it is
 //! alive. Gossip and consensus have their own rules for this case.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use kvasir_core::id::{ClusterId, NodeId};
@@ -22,6 +23,8 @@ use kvasir_core::ring::FeatureLevel;
 use serde::{Deserialize, Serialize};
 
 use super::body::{decode, encode};
+use tokio::time::Instant;
+
 use super::frame::{self, Class, Frame, FrameKind, Header};
 
 /// The oldest peer protocol that this release speaks. A protocol has the number of its feature level.
@@ -220,9 +223,16 @@ impl CloseReason {
     /// A member that is too old, and behind `own`, has missed a raise of the level. To it, a refused
     /// protocol looks like a network partition, in which it accepts writes that would be lost. It
     /// stops serving only when its seeds belong to another cluster, so that is what it is told.
+    ///
+    /// A version before the oldest level is not told so. It has missed a full stop, so its volume is
+    /// current, and it would advise its user to empty that.
     fn addressed_to(self, hello: &Hello, own: &Hello) -> Self {
         match self {
-            Self::TooOld { .. } if !hello.cluster.is_nil() && hello.epoch < own.epoch => {
+            Self::TooOld { supported, .. }
+                if supported >= FeatureLevel::OLDEST
+                    && !hello.cluster.is_nil()
+                    && hello.epoch < own.epoch =>
+            {
                 Self::OtherCluster { cluster: ClusterId::nil() }
             }
             other => other,
@@ -253,12 +263,14 @@ pub struct LocalHello {
     current: Arc<ArcSwap<Hello>>,
     /// How many hellos each peer has sent.
     counts: Arc<Mutex<BTreeMap<NodeId, u64>>>,
-    /// The peers that were refused as too old.
-    too_old: Arc<Mutex<BTreeSet<NodeId>>>,
+    /// When nodes of a cluster were last refused as too old.
+    too_old: Arc<Mutex<BTreeMap<NodeId, Instant>>>,
 }
 
 /// Maximum number of peers whose hellos are counted. Beyond it, all counts are reset.
 const TRACKED_PEERS_MAX: usize = 4_096;
+/// A refused node that still runs connects again within this time.
+const REFUSAL_MEMORY: Duration = Duration::from_secs(15);
 
 impl LocalHello {
     pub fn new(hello: Hello) -> Self {
@@ -289,15 +301,19 @@ impl LocalHello {
     /// Returns what to send to a peer that has connected with `hello`, and is refused for `reason`.
     pub(super) fn refuse(&self, hello: &Hello, reason: CloseReason) -> CloseReason {
         let mut too_old = self.too_old.lock().unwrap_or_else(PoisonError::into_inner);
-        if matches!(reason, CloseReason::TooOld { .. }) && too_old.len() < TRACKED_PEERS_MAX {
-            too_old.insert(hello.node);
+        too_old.retain(|_, at| at.elapsed() < REFUSAL_MEMORY);
+        let is_too_old = matches!(reason, CloseReason::TooOld { .. }) && !hello.cluster.is_nil();
+        if is_too_old && too_old.len() < TRACKED_PEERS_MAX {
+            too_old.insert(hello.node, Instant::now());
         }
         reason.addressed_to(hello, &self.hello())
     }
 
-    /// Whether `node` has connected since the start, and was too old for this one.
-    pub fn has_refused_as_too_old(&self, node: NodeId) -> bool {
-        self.too_old.lock().unwrap_or_else(PoisonError::into_inner).contains(&node)
+    /// Returns the nodes of any cluster that have connected lately, and were too old for this one.
+    pub fn refused_as_too_old(&self) -> Vec<NodeId> {
+        let too_old = self.too_old.lock().unwrap_or_else(PoisonError::into_inner);
+        let recent = too_old.iter().filter(|(_, at)| at.elapsed() < REFUSAL_MEMORY);
+        recent.map(|(node, _)| *node).collect()
     }
 
     /// Records that `node` connected to this node, which shows that it is up.
@@ -373,6 +389,9 @@ mod tests {
         };
         assert_eq!(sent(9, 4), "other_cluster");
         assert_eq!([sent(9, 5), sent(0, 0)], ["protocol_version"; 2]);
+        let late = Hello { protocol_min: 2, protocol_max: 2, epoch: 4, ..hello(2, 8, 9) };
+        let sent = me.negotiate(&late).unwrap_err().addressed_to(&late, &me);
+        assert_eq!(sent.code(), "protocol_version");
     }
 
     #[test]

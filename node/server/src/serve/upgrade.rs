@@ -76,7 +76,7 @@ pub(super) async fn check(config: &Config, world: &World) -> Result<(), SkippedU
 pub(super) async fn watch(control: &Control) -> SkippedUpgrade {
     let is_older = |node: &&NodeId| {
         let levels = control.member_levels.borrow();
-        control.me.has_refused_as_too_old(**node)
+        control.me.refused_as_too_old().contains(node)
             || levels.get(node).is_some_and(|(_, support)| support.allowed() < FeatureLevel::OLDEST)
     };
     loop {

@@ -1,4 +1,4 @@
-//! A node on a volume of 0.8 names the step of the upgrade that was skipped.
+//! A node on a volume of 0.8, or beside a node of 0.8, names the step of the upgrade that was skipped.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -6,11 +6,13 @@ use std::process::Command;
 
 use kvasir::peer::frame::Class;
 use kvasir::peer::{CloseReason, Hello};
-use kvasir_core::id::NodeId;
+use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_storage::{OpenError, RealDisk, meta};
+use serde_json::json;
 
 use super::nodes::{Nodes, Port, eventually};
 use super::{archive, assert_level, unpack};
+use crate::KVASIR;
 use crate::readme::stdout_of;
 
 /// Asserts that node 0 exits with a message, and leaves every file as it was recorded.
@@ -25,6 +27,28 @@ fn assert_refused(nodes: &Nodes, settings: &[&str], cause: &str) {
     );
 }
 
+/// Listens at an address, and answers every hello as 0.8 answers that of a later version.
+fn start_seed_of_0_8(address: &str) {
+    let seed = TcpListener::bind(address).unwrap();
+    let refusal = CloseReason::Protocol { min: 2, max: 2 }.frame(Class::Control);
+    std::thread::spawn(move || {
+        for mut stream in seed.incoming().flatten() {
+            // The node may have exited.
+            stream.read(&mut [0; 1024]).and_then(|_| stream.write_all(&refusal)).ok();
+        }
+    });
+}
+
+/// Connects to node 0 as a node of 0.8, and returns the response.
+fn connect_as_0_8(nodes: &Nodes, cluster: ClusterId, node: NodeId) -> Vec<u8> {
+    let hello = Hello { protocol_min: 2, protocol_max: 2, cluster, ..Hello::blank(node, 1, 1) };
+    let mut stream = TcpStream::connect(nodes.address(0, Port::Peer)).unwrap();
+    stream.write_all(&hello.frame(Class::Control)).unwrap();
+    let mut response = Vec::new();
+    stream.read_to_end(&mut response).unwrap();
+    response
+}
+
 #[test]
 fn hold_at_level_8_is_refused_and_changes_nothing() {
     let nodes = unpack(&archive("483c531"));
@@ -35,13 +59,7 @@ fn hold_at_level_8_is_refused_and_changes_nothing() {
 fn start_beside_a_seed_of_0_8_is_refused_and_changes_nothing() {
     let nodes = unpack(&archive("483c531"));
     let address = nodes.address(2, Port::Peer);
-    let seed = TcpListener::bind(&address).unwrap();
-    std::thread::spawn(move || {
-        // This is how 0.8 answers the hello of a later version.
-        let (mut stream, _) = seed.accept().unwrap();
-        assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
-        stream.write_all(&CloseReason::Protocol { min: 2, max: 2 }.frame(Class::Control)).unwrap();
-    });
+    start_seed_of_0_8(&address);
     assert_refused(&nodes, &[], &format!("its seed {address} runs a version before 0.9"));
 }
 
@@ -51,12 +69,7 @@ fn node_stops_when_a_member_of_0_8_connects() {
     nodes.start(0, &["node.seeds=[]"]);
     let document = nodes.json(0, "/v1/cluster/document");
     let cluster = serde_json::from_value(document["document"]["clusterId"].clone()).unwrap();
-    let connect = |node: NodeId| {
-        let hello = Hello { protocol_min: 2, protocol_max: 2, cluster, ..Hello::blank(node, 1, 1) };
-        let mut stream = TcpStream::connect(nodes.address(0, Port::Peer)).unwrap();
-        stream.write_all(&hello.frame(Class::Control)).unwrap();
-        assert!(stream.read(&mut [0; 1024]).unwrap() > 0);
-    };
+    let connect = |node: NodeId| assert!(!connect_as_0_8(&nodes, cluster, node).is_empty());
     // A node that has left the cluster is no obstacle.
     connect(NodeId::from_bytes([8; 16]));
     std::thread::sleep(std::time::Duration::from_secs(1));
@@ -93,4 +106,38 @@ fn minority_at_level_8_serves_nothing_until_a_majority_has_raised_it() {
     nodes.wait_for(3);
     assert_level(&nodes, 9);
     assert_eq!(nodes.send(0, "GET /v1/kv/carts/plain3"), "200 text/plain milk");
+
+    // The fourth member returns on 0.8. A claim of another cluster would have it emptied.
+    let document = &nodes.json(0, "/v1/cluster/document")["document"];
+    let up =
+        Vec::from_iter((0..3).map(|node| nodes.json(node, "/v1/status")["answeredBy"].clone()));
+    let mut members = document["members"].as_object().unwrap().keys().map(|id| json!(id));
+    let late = members.find(|member| !up.contains(member)).unwrap();
+    let cluster = serde_json::from_value(document["clusterId"].clone()).unwrap();
+    let response = connect_as_0_8(&nodes, cluster, serde_json::from_value(late.clone()).unwrap());
+    assert_eq!(response, CloseReason::Protocol { min: 9, max: 10 }.frame(Class::Control));
+    let status = nodes.json(0, "/v1/status");
+    assert_eq!(status["featureLevel"]["refused"], json!([late]));
+    assert!(status["next"]["text"].as_str().unwrap().ends_with("same data directory"), "{status}");
+}
+
+#[test]
+fn empty_node_forms_no_cluster_beside_a_node_of_0_8() {
+    for is_seed in [true, false] {
+        let mut nodes = Nodes::new(KVASIR, "127.0.0.1");
+        if is_seed {
+            start_seed_of_0_8(&nodes.address(1, Port::Peer));
+        }
+        nodes.start(0, &[]);
+        let own = nodes.json(0, "/v1/status")["answeredBy"].clone();
+        if !is_seed {
+            connect_as_0_8(&nodes, ClusterId::from_bytes([7; 16]), NodeId::from_bytes([8; 16]));
+        }
+        let log = || std::fs::read_to_string(nodes.folder().join("log-0")).unwrap();
+        eventually(|| log().contains("before 0.9").then_some(()).ok_or_else(log));
+        let init = json!({"clusterName": "c", "replication": {"dc1": 1}, "nodes": [own]});
+        let (status, _, body) =
+            nodes.http(0, Port::Admin, &format!("POST /v1/cluster/init {init}")).unwrap();
+        assert!(status == 503 && body.contains("upgrade that cluster"), "{body}");
+    }
 }

@@ -25,6 +25,8 @@ use crate::cluster::{ballots, feature_level};
 
 const JOIN_INSTEAD: &str = "add this node to that cluster with `kvasir ring apply join`; a separate \
                             cluster needs its own nodes and node.seeds";
+const UPGRADE_FIRST: &str = "upgrade that cluster, then add this node with `kvasir ring apply join`; \
+                             a separate cluster needs its own nodes and node.seeds";
 const UNFINISHED: &str = "start every node of the unfinished request and send it again; if one is \
                           lost, empty the data directories of the nodes that report NOT FORMED";
 
@@ -174,7 +176,7 @@ impl Changes {
         let formed: Vec<&MemberView> =
             discovered.iter().filter(|m| !m.is_local && m.status.is_up()).filter(belongs).collect();
         if formed.is_empty() {
-            return Ok(());
+            return self.check_no_older_peer();
         }
         let nodes = formed.iter().map(|m| m.id.to_string()).collect();
         let names = named("node", formed.iter().map(|m| short_id(m.id)));
@@ -184,6 +186,17 @@ impl Changes {
         let detail =
             format!("some discovered nodes already belong to a cluster: {clusters} ({names})");
         not_ready(detail, nodes, JOIN_INSTEAD)
+    }
+
+    /// Gossip cannot discover the cluster of a peer whose version is too old to talk to.
+    fn check_no_older_peer(&self) -> ApiResult<()> {
+        let seeds = self.0.seeds.borrow();
+        let older_seeds = seeds.iter().filter(|seed| self.0.peers.is_too_old(seed)).cloned();
+        let inbound = self.0.me.refused_as_too_old().into_iter().map(|node| node.to_string());
+        let older = Vec::from_iter(older_seeds.chain(inbound));
+        let Some(first) = older.first() else { return Ok(()) };
+        let detail = format!("the peer {first} runs a version before 0.9, and may have a cluster");
+        not_ready(detail, older, UPGRADE_FIRST)
     }
 }
 
