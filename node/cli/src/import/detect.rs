@@ -52,7 +52,9 @@ pub fn detect_layout(
     let rows = Vec::from_iter(rows.iter().map(Vec::as_slice).filter(|cells| filled(cells) > 0));
     let is_numbered = header.is_none() && options.columns.is_some();
     if is_numbered {
-        table.width = table.width.max(rows.first().map_or(0, |cells| cells.len()));
+        // A later record with more commas may have one in its value, which a tab seldom is.
+        let judged = rows.iter().take(if table.separator == b'\t' { rows.len() } else { 1 });
+        table.width = judged.map(|cells| cells.len()).fold(table.width, usize::max);
     }
     let is_pair = (table.key_column, table.value_column, table.width) == (0, 1, 2);
     let is_csv = options.format == Some(InputFormat::Csv) || options.separator.is_some();
@@ -72,12 +74,7 @@ pub fn detect_layout(
     if is_pair && table.quotes == Quotes::Data && !is_named {
         return Ok(Layout::Lines(table.header_records));
     }
-    if table.separator != b'\t' {
-        table.spaced = is_spaced(header.into_iter().chain(rows));
-    } else if is_numbered {
-        // A later record with more commas may have one in its value, which a tab seldom is.
-        table.width = rows.iter().map(|cells| cells.len()).fold(table.width, usize::max);
-    }
+    table.spaced = table.separator != b'\t' && is_spaced(header.into_iter().chain(rows));
     Ok(Layout::Table(table))
 }
 
@@ -166,7 +163,7 @@ fn with_header(
 }
 
 /// Chooses the separator in the first line. A tab goes before others unless the file is said to be
-/// CSV. Otherwise it is the one that splits the longest run of records, and then the one between
+/// CSV. Otherwise it is the one that splits the longest run of lines, and then the one between
 /// which cells are quoted.
 fn choose_separator(
     text: &[u8],
@@ -179,10 +176,13 @@ fn choose_separator(
     else {
         return Ok(b'\t');
     };
+    let end = line_end(text);
     let score = |separator: u8| {
         let records = sample(text, separator);
-        let run = records.iter().take_while(|cells| cells.len() > 1 || filled(cells) == 0).count();
-        (run, records[..run].iter().flatten().any(|cell| cell.quoted))
+        let run = records.iter().take_while(|cells| cells.len() > 1 || filled(cells) == 0);
+        let cells = || run.clone().flatten();
+        let breaks = cells().flat_map(|cell| &cell.text).filter(|byte| **byte == end).count();
+        (run.clone().count() + breaks, cells().any(|cell| cell.quoted))
     };
     let mut found: Vec<((usize, bool), u8)> =
         candidates.iter().filter(|byte| first.contains(byte)).map(|s| (score(*s), *s)).collect();
@@ -209,7 +209,10 @@ fn choose_separator(
                 separator_name(other),
                 separator_name(one)
             ),
-            "specify the separator, as in --separator ';'",
+            match one {
+                b'\t' => "specify the separator, as in --separator tab",
+                _ => "specify the separator, as in --separator ';'",
+            },
         ),
         [.., (_, separator)] => Ok(separator),
     }
@@ -285,7 +288,8 @@ fn is_column_name(cell: &str) -> bool {
     let last_hump =
         cell.rfind(char::is_uppercase).map(|at| &cell[at..]).filter(|hump| hump.len() > 1);
     let mut words = cell.split([' ', '_', '-']).chain(last_hump);
-    cell.chars().all(is_letter) && words.any(|word| is_common(&word.to_lowercase()))
+    let is_short = cell.split(' ').count() <= 2;
+    is_short && cell.chars().all(is_letter) && words.any(|word| is_common(&word.to_lowercase()))
 }
 
 /// Says how to skip a header with these two names.
@@ -330,6 +334,7 @@ mod tests {
             ("apple;1,50\npear;2\n", "CSV, `;`, 2 columns, no header"),
             ("apple,\"red; juicy\"\npear,green\n", comma),
             ("apple;\"1,5\"\npear;\"2,5\"\n", "CSV, `;`, 2 columns, no header"),
+            ("login_title\tEnter your name\nb\tc\n", tsv),
             ("name,Alice\nuser:1,text\n", comma),
             ("key1,value1\nkey2,value2\n", comma),
             ("a,x\nb,\"y\tz\"\nc,w\n", comma),
@@ -411,12 +416,15 @@ mod tests {
         let numbered =
             ReadOptions { columns: Some(["1", "2"].map(str::to_owned)), ..ReadOptions::default() };
         let ragged = describe("a\tx\nb\ty\tnote\n", &numbered);
-        assert_eq!(ragged.as_deref(), Ok("TSV, no header"));
+        assert_eq!(ragged.as_deref(), Ok("CSV, tab, 3 columns, no header"));
         let named =
             ReadOptions { columns: Some(["n", "p"].map(str::to_owned)), ..ReadOptions::default() };
         assert_eq!(describe("n\tp\na\tx\n", &named).as_deref(), Ok("TSV, 2 columns, header: n,p"));
         let csv = ReadOptions { format: Some(InputFormat::Csv), ..ReadOptions::default() };
         assert!(describe("a,x\ty\nb,z\tw\n", &csv).unwrap_err().contains("is ambiguous"));
+        assert!(describe("a\t1,5\nb\t2,5\n", &csv).unwrap_err().ends_with("--separator tab"));
+        let addresses = describe("a\t\"x, 4\ny, z\"\nb\t\"x, 5\ny, z\"\n", &csv);
+        assert_eq!(addresses.as_deref(), Ok("CSV, tab, 2 columns, no header"));
         assert_eq!(describe("a\tx\n", &csv).as_deref(), Ok("CSV, tab, 2 columns, no header"));
     }
 }

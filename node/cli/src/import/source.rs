@@ -8,7 +8,7 @@ use super::layout::Layout;
 use super::line::{Pair, parse_fields, parse_member, parse_object};
 use super::table::{Quotes, TableLayout};
 use super::text::{Lines, ParseOptions, RECORD_MAX_BYTES, SourceError, check_text, malformed};
-use super::tsv::TsvParser;
+use super::tsv::{TsvParser, repeats_header};
 
 /// One record: a line, a CSV row or a JSON value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -73,10 +73,9 @@ impl RecordReader {
                     }
                     _ if lines.text().trim_ascii().is_empty() => None,
                     Layout::Lines(header_lines) if number < *header_lines => None,
-                    // Joined files repeat their header.
                     Layout::Lines(1..)
                         if !options.is_literal
-                            && lines.text().eq_ignore_ascii_case(b"key\tvalue") =>
+                            && malformed(line, repeats_header(lines.text()))? =>
                     {
                         None
                     }
@@ -190,6 +189,8 @@ mod tests {
     fn joined_files_and_mixed_line_ends_are_refused() {
         for (text, cause) in [
             (&b"a,1\n\xef\xbb\xbfb,2\n"[..], "byte order mark"),
+            (b"key\tvalue\na\t1\nvalue\tkey\n2\tb\n", "line 3: it is a header"),
+            (b"key\tvalue\na\t1\n\"key\"\t\"value\"\n", "line 3: it is a header"),
             (b"a\t1\rb\t2\n", "carriage return"),
             (b"a,1\n\rb,2\n", "carriage return"),
             (b"a\t12\"\rb\t2\r", "carriage return"),

@@ -57,6 +57,22 @@ impl TsvParser {
     }
 }
 
+/// Whether a line is the header of a file that was appended. Fails if that file has another layout.
+pub fn repeats_header(text: &[u8]) -> Result<bool, String> {
+    let has = |name: &str| {
+        text.split(|byte| *byte == b'\t').any(|cell| {
+            let unquoted = cell.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
+            unquoted.unwrap_or(cell).eq_ignore_ascii_case(name.as_bytes())
+        })
+    };
+    match has("key") && has("value") {
+        true if !text.eq_ignore_ascii_case(b"key\tvalue") => {
+            Err("it is a header in another form: import joined files one at a time".into())
+        }
+        is_header => Ok(is_header),
+    }
+}
+
 fn split(text: &[u8], options: ParseOptions) -> Result<Pair, String> {
     let mut cells = text.splitn(if options.has_columns { 3 } else { 2 }, |byte| *byte == b'\t');
     let (key, value) =
