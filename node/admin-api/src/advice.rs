@@ -91,7 +91,8 @@ fn older_member(status: &Status) -> Option<Advice> {
     let refused = &status.feature_level.as_ref()?.refused;
     (!refused.is_empty()).then(|| {
         say(format!(
-            "the version of {} is too old: start this version there, on the same data directory",
+            "the version of {} is too old: stop all older nodes, and then start each on this \
+             version, with the same data directory",
             nodes(refused)
         ))
     })

@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use super::ballots;
 use super::control::Control;
-use crate::peer::{CallError, CloseReason, Peers, Reply, Request};
+use crate::peer::{CallError, CloseReason, Peers, REFUSAL_MEMORY, Reply, Request};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -173,7 +173,8 @@ pub fn status(control: &Control) -> Option<FeatureLevelStatus> {
 }
 
 fn refused_members(control: &Control, document: &Document) -> Vec<NodeId> {
-    let (gossip, inbound) = (control.gossip.borrow(), control.me.refused_as_too_old());
+    let (gossip, inbound) =
+        (control.gossip.borrow(), control.me.refused_as_too_old(REFUSAL_MEMORY));
     let is_up = |node| gossip.contacts().any(|one| one.profile.id == node && one.status.is_up());
     let is_refused = |node: &NodeId| {
         inbound.contains(node)

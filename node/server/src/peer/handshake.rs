@@ -269,8 +269,8 @@ pub struct LocalHello {
 
 /// Maximum number of peers whose hellos are counted. Beyond it, all counts are reset.
 const TRACKED_PEERS_MAX: usize = 4_096;
-/// A refused node that still runs connects again within this time.
-const REFUSAL_MEMORY: Duration = Duration::from_secs(15);
+/// A refused node gossips with random members, so it may connect to this one only rarely.
+pub const REFUSAL_MEMORY: Duration = Duration::from_secs(600);
 
 impl LocalHello {
     pub fn new(hello: Hello) -> Self {
@@ -309,15 +309,16 @@ impl LocalHello {
         reason.addressed_to(hello, &self.hello())
     }
 
-    /// Returns the nodes of any cluster that have connected lately, and were too old for this one.
-    pub fn refused_as_too_old(&self) -> Vec<NodeId> {
+    /// Returns the nodes of any cluster whose last hello came `within` this time, and was too old.
+    pub fn refused_as_too_old(&self, within: Duration) -> Vec<NodeId> {
         let too_old = self.too_old.lock().unwrap_or_else(PoisonError::into_inner);
-        let recent = too_old.iter().filter(|(_, at)| at.elapsed() < REFUSAL_MEMORY);
+        let recent = too_old.iter().filter(|(_, at)| at.elapsed() < within);
         recent.map(|(node, _)| *node).collect()
     }
 
     /// Records that `node` connected to this node, which shows that it is up.
     pub(super) fn record_hello(&self, node: NodeId) {
+        self.too_old.lock().unwrap_or_else(PoisonError::into_inner).remove(&node);
         let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
         if counts.len() >= TRACKED_PEERS_MAX && !counts.contains_key(&node) {
             counts.clear();
@@ -378,6 +379,18 @@ mod tests {
         assert_eq!(Hello::parse(&frame), Err(CloseReason::OwnId));
         let distinct: std::collections::BTreeSet<_> = CloseReason::CODES.into_iter().collect();
         assert_eq!(distinct.len(), CloseReason::CODES.len());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refused_node_is_remembered_until_it_connects_with_a_newer_version() {
+        let me = LocalHello::new(hello(1, 7, 9));
+        let old = Hello { protocol_min: 2, protocol_max: 2, ..hello(2, 8, 9) };
+        me.refuse(&old, me.hello().negotiate(&old).unwrap_err());
+        tokio::time::advance(Duration::from_secs(120)).await;
+        assert_eq!(me.refused_as_too_old(REFUSAL_MEMORY), [old.node]);
+        assert_eq!(me.refused_as_too_old(Duration::from_secs(60)), []);
+        me.record_hello(old.node);
+        assert_eq!(me.refused_as_too_old(REFUSAL_MEMORY), []);
     }
 
     #[test]

@@ -86,8 +86,8 @@ struct State {
     last_refused: Option<Instant>,
     /// Set if the last node reached at this address belongs to another cluster.
     other_cluster: Option<ClusterId>,
-    /// Whether the last dial reached a node that is too old for the cluster's feature level.
-    is_too_old: bool,
+    /// Set if the last dial reached a node that is too old for the cluster's feature level.
+    too_old_at: Option<Instant>,
 }
 
 impl State {
@@ -190,8 +190,8 @@ impl Link {
         self.state.borrow().other_cluster
     }
 
-    pub fn is_too_old(&self) -> bool {
-        self.state.borrow().is_too_old
+    pub fn too_old_at(&self) -> Option<Instant> {
+        self.state.borrow().too_old_at
     }
 
     pub fn last_refused(&self) -> Option<Instant> {
@@ -302,8 +302,9 @@ impl Link {
 
     async fn run_connection(&self, shared: &Rc<PoolContext>) -> ConnectionEnd {
         let dialed = self.dial(shared).await;
-        self.state.borrow_mut().is_too_old =
-            matches!(dialed, Err(CallError::Refused(CloseReason::TooOld { .. })));
+        self.state.borrow_mut().too_old_at =
+            matches!(dialed, Err(CallError::Refused(CloseReason::TooOld { .. })))
+                .then(Instant::now);
         let (mut reader, mut writer, hello) = match dialed {
             Ok(dialed) => dialed,
             Err(error) => {

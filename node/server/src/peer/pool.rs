@@ -188,17 +188,22 @@ impl Peers {
         matching.filter_map(|link| link.other_cluster()).next()
     }
 
-    /// Whether the node at `address` was found to be too old for the cluster's feature level.
+    /// Whether the node at `address` was found to be too old for the cluster's feature level, and
+    /// has not responded since.
     pub fn is_too_old(&self, address: &str) -> bool {
-        self.links.borrow().values().any(|link| link.is_too_old() && link.address() == address)
+        self.is_silent_since(address, Link::too_old_at)
     }
 
     /// Whether `address` has refused a connection, and not responded since.
     pub fn has_stopped_listening(&self, address: &str) -> bool {
+        self.is_silent_since(address, Link::last_refused)
+    }
+
+    fn is_silent_since(&self, address: &str, event: fn(&Link) -> Option<Instant>) -> bool {
         let links = self.links.borrow();
         let matching = || links.values().filter(|link| link.address() == address);
-        let refused = matching().filter_map(|link| link.last_refused()).max();
-        refused.is_some_and(|at| !matching().any(|link| link.has_received_since(at)))
+        let last = matching().filter_map(|link| event(link)).max();
+        last.is_some_and(|at| !matching().any(|link| link.has_received_since(at)))
     }
 
     pub fn open_connections(&self) -> usize {

@@ -17,15 +17,16 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::cluster::{Control, feature_level, identity};
 use crate::config::Config;
 use crate::edge::bounds;
-use crate::peer::{Hello, LocalHello, Peers};
+use crate::peer::{Hello, LocalHello, Peers, REFUSAL_MEMORY};
 use crate::world::World;
 
 /// A seed that has not responded by then counts as stopped.
 const ASK_TIMEOUT: Duration = Duration::from_secs(3);
 
 const WATCH_INTERVAL: Duration = Duration::from_millis(200);
-const STEPS: &str = "stop all nodes, and start them all on this version without a hold; or, from \
-    0.8 on, run 0.9 on every node, without a hold, until `kvasir status` shows level 9, and then upgrade";
+const STEPS: &str = "stop all older nodes, and then start them on this version without a hold; or, \
+    from 0.8 on, run 0.9 on every node, without a hold, until `kvasir status` shows level 9, and \
+    then upgrade";
 
 #[derive(Debug, thiserror::Error)]
 pub enum SkippedUpgrade {
@@ -76,7 +77,7 @@ pub(super) async fn check(config: &Config, world: &World) -> Result<(), SkippedU
 pub(super) async fn watch(control: &Control) -> SkippedUpgrade {
     let is_older = |node: &&NodeId| {
         let levels = control.member_levels.borrow();
-        control.me.refused_as_too_old().contains(node)
+        control.me.refused_as_too_old(REFUSAL_MEMORY).contains(node)
             || levels.get(node).is_some_and(|(_, support)| support.allowed() < FeatureLevel::OLDEST)
     };
     loop {
