@@ -30,7 +30,6 @@ fn listed<'a>(groups: &'a str, label: &str) -> Vec<&'a str> {
 /// Returns the checks, with their arguments, that `.ci/run` runs for some commit.
 fn scheduled<'a>(ci: &'a str, groups: &'a str) -> Vec<&'a str> {
     let fixed = ci.lines().filter_map(|line| line.trim().strip_prefix("tests/run "));
-    let fixed = fixed.flat_map(|line| line.split(" --meanwhile "));
     let named = Vec::from_iter(fixed.chain(listed(groups, "group ")));
     let halved =
         groups.lines().filter_map(|line| line.strip_prefix("halves of ")?.split_once(": "));

@@ -303,7 +303,7 @@ fn import_reads_common_encodings_and_gzip() {
 #[test]
 fn options_decide_about_quotes_and_carriage_returns() {
     let ditto = "key\tvalue\tnote\na\t\"1\"\t\"\nb\t2\t\"\n";
-    let cases: [(&str, &str, Result<&[&str], &str>); 13] = [
+    let cases: [(_, _, Result<&[&str], _>); 13] = [
         ("id\ttitle\na\t\"x\"\nb\t\"y\" z\n", "--columns id,title", Ok(&["\"x\"", "\"y\" z"])),
         ("id\ttitle\na\t\"x\nb\ty\"\n", "--columns id,title", Err("line 2: ambiguous quotes")),
         ("key\tvalue\tnote\na\t\"x, y\"\tn\n", "", Ok(&["x, y"])),
