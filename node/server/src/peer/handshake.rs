@@ -21,10 +21,9 @@ use arc_swap::ArcSwap;
 use kvasir_core::id::{ClusterId, NodeId};
 use kvasir_core::ring::FeatureLevel;
 use serde::{Deserialize, Serialize};
-
-use super::body::{decode, encode};
 use tokio::time::Instant;
 
+use super::body::{decode, encode};
 use super::frame::{self, Class, Frame, FrameKind, Header};
 
 /// The oldest peer protocol that this release speaks. A protocol has the number of its feature level.
