@@ -79,21 +79,22 @@ fn read_quoted(
     let line = lines.number;
     loop {
         let rest = &lines.line[at..];
-        let length = rest.iter().position(|byte| *byte == b'"').unwrap_or(rest.len());
-        text.extend_from_slice(&rest[..length]);
-        match rest[length..] {
-            [b'"', b'"', ..] => {
-                text.push(b'"');
-                at += length + 2;
-            }
-            [_, ..] => return Ok(at + length + 1),
-            [] => {
-                if lines.next()?.is_none() || lines.bytes > limit {
-                    break;
-                }
-                at = 0;
+        let end = closing_quote(rest);
+        let mut bytes = rest[..end.unwrap_or(rest.len())].iter();
+        while let Some(byte) = bytes.next() {
+            text.push(*byte);
+            // Before the closing quote, each quote is doubled.
+            if *byte == b'"' {
+                bytes.next();
             }
         }
+        if let Some(end) = end {
+            return Ok(at + end + 1);
+        }
+        if lines.next()?.is_none() || lines.bytes > limit {
+            break;
+        }
+        at = 0;
     }
     let reason = match lines.bytes > limit {
         true => format!("a cell that begins here has more than {RECORD_MAX_BYTES} bytes"),

@@ -4,7 +4,8 @@
 //! a wrong guess would store every record incorrectly.
 
 use super::csv::{Cell, read_record, split_at_tabs};
-use super::layout::{DetectionError, InputFormat, Layout, ReadOptions};
+use super::first_record::check_first_record;
+use super::layout::{DetectionError, InputFormat, Layout, ReadOptions, column_numbers, refuse};
 use super::table::{Quotes, TableLayout, filled, names, separator_name};
 use super::text::{Lines, line_end};
 
@@ -12,10 +13,6 @@ use super::text::{Lines, line_end};
 const SAMPLE_RECORDS: usize = 1_000;
 /// A header must be among this many first records.
 const HEADER_WITHIN: usize = 10;
-/// A first line is probably a header if each of its cells has one of these words.
-const COMMON_COLUMN_NAMES: &str = "k v id key name value code title word text description count \
-    price date email type number url sku label user username item product amount qty quantity \
-    city country";
 
 /// Returns the first records, including blank ones, up to a quoting error.
 pub fn sample(text: &[u8], separator: u8) -> Vec<Vec<Cell>> {
@@ -29,10 +26,6 @@ fn sample_lines(text: &[u8]) -> Vec<Vec<Cell>> {
     let mut lines = Lines::unchecked(text);
     let next = || lines.next().ok()?.map(|_| split_at_tabs(lines.text()));
     std::iter::from_fn(next).take(SAMPLE_RECORDS).collect()
-}
-
-fn refuse<T>(message: String, hint: &str) -> Result<T, DetectionError> {
-    Err(DetectionError { message, hint: hint.into() })
 }
 
 pub fn detect_layout(
@@ -67,8 +60,8 @@ pub fn detect_layout(
         b'\t' => Quotes::Guessed,
         _ => Quotes::Enclose,
     };
-    if header.is_none() && !is_numbered && options.format != Some(InputFormat::Tsv) {
-        check_first_record(&rows, table.quotes == Quotes::Data)?;
+    if header.is_none() && !is_numbered && !is_tsv {
+        check_first_record(&rows, &table)?;
     }
     let is_named = header.is_some() && options.columns.is_some();
     if is_pair && table.quotes == Quotes::Data && !is_named {
@@ -87,10 +80,13 @@ fn find_columns(text: &[u8], options: &ReadOptions) -> Result<TableLayout, Detec
     let numbers = options.columns.as_ref().and_then(column_numbers);
     if numbers.is_none() {
         let wanted = options.columns.as_ref().map_or(["key", "value"], |[key, value]| [key, value]);
-        for separator in candidates {
-            if let Some(table) = with_header(text, *separator, wanted)? {
-                return Ok(table);
-            }
+        let headers = candidates.iter().filter_map(|one| with_header(text, *one, wanted));
+        // A tab within a name shows that the line is TSV, with another separator in its value.
+        let has_tab =
+            |table: &TableLayout| table.header.iter().flatten().any(|name| name.contains('\t'));
+        let headers = headers.filter(|table| given.is_some() || !has_tab(table));
+        if let Some(table) = headers.min_by_key(|table| table.header_records) {
+            return check_titles(text, candidates, table.header_records).map(|()| table);
         }
         if let Some([key, value]) = &options.columns {
             return refuse(
@@ -121,18 +117,8 @@ fn declared_separator(text: &[u8]) -> Option<u8> {
     }
 }
 
-/// Parses column numbers, which start at 1, into indexes.
-fn column_numbers(columns: &[String; 2]) -> Option<(usize, usize)> {
-    let index = |text: &String| text.parse::<usize>().ok()?.checked_sub(1);
-    Some((index(&columns[0])?, index(&columns[1])?))
-}
-
 /// Returns the layout if a header names the key and value columns.
-fn with_header(
-    text: &[u8],
-    separator: u8,
-    [key, value]: [&str; 2],
-) -> Result<Option<TableLayout>, DetectionError> {
+fn with_header(text: &[u8], separator: u8, [key, value]: [&str; 2]) -> Option<TableLayout> {
     let records = sample(text, separator);
     let column_of = |cells: &[Cell], name: &str| {
         let exact = names(cells).position(|cell| cell == name);
@@ -142,15 +128,8 @@ fn with_header(
         let (key, value) = (column_of(cells, key)?, column_of(cells, value)?);
         (key != value).then_some((index, key, value))
     });
-    let Some((index, key_column, value_column)) = found else { return Ok(None) };
-    // Only a title, which has one cell, may precede the header. A wider line may be data.
-    if let Some(above) = records[..index].iter().position(|cells| filled(cells) > 1) {
-        return refuse(
-            format!("line {} comes before the header on line {}", above + 1, index + 1),
-            "remove it, or select the columns by number: --columns 1,2",
-        );
-    }
-    Ok(Some(TableLayout {
+    let (index, key_column, value_column) = found?;
+    Some(TableLayout {
         separator,
         quotes: Quotes::Enclose,
         spaced: false,
@@ -159,21 +138,37 @@ fn with_header(
         value_column,
         width: filled(&records[index]),
         header: Some(names(&records[index]).map(str::to_owned).collect()),
-    }))
+    })
 }
 
-/// Chooses the separator in the first line. A tab goes before others unless the file is said to be
-/// CSV. Otherwise it is the one that splits the longest run of lines, and then the one between
-/// which cells are quoted.
+/// Only titles may precede the header. A line that any possible separator splits may be data.
+fn check_titles(text: &[u8], candidates: &[u8], header: u64) -> Result<(), DetectionError> {
+    let first_split = |separator: &u8| {
+        let records = sample(text, *separator);
+        records.iter().take(header as usize - 1).position(|cells| filled(cells) > 1)
+    };
+    let Some(above) = candidates.iter().filter_map(first_split).min() else { return Ok(()) };
+    refuse(
+        format!("line {} comes before the header on line {header}", above + 1),
+        "remove it or give --separator if it is a title, or use --columns 1,2 if the file has no \
+         header",
+    )
+}
+
+/// Chooses the separator in the first line. A tab outside quotes goes before others unless the file
+/// is said to be CSV. Otherwise it is the one that splits the longest run of lines, and then the
+/// one between which cells are quoted.
 fn choose_separator(
     text: &[u8],
     candidates: &[u8],
     options: &ReadOptions,
 ) -> Result<u8, DetectionError> {
-    let first = text.trim_ascii_start().split(|byte| matches!(byte, b'\r' | b'\n')).next();
+    let mut lines = text.split(|byte| matches!(byte, b'\r' | b'\n'));
+    let first = lines.find(|line| !line.trim_ascii().is_empty());
     let is_csv = options.format == Some(InputFormat::Csv);
-    let Some(first) = first.filter(|line| !line.is_empty() && (is_csv || !line.contains(&b'\t')))
-    else {
+    let is_open =
+        |line: &&[u8]| is_csv || !line.contains(&b'\t') || has_only_quoted_tabs(text, candidates);
+    let Some(first) = first.filter(is_open) else {
         return Ok(b'\t');
     };
     let end = line_end(text);
@@ -196,7 +191,7 @@ fn choose_separator(
             "remove the line if it is a title or a comment, or specify the separator, as in \
              --separator ':'",
         ),
-        _ if !is_csv && is_title_above_tabs(text) => refuse(
+        _ if !is_csv && !first.contains(&b'\t') && is_title_above_tabs(text) => refuse(
             format!(
                 "its first line, {:.60}, has no tab, but the others have",
                 String::from_utf8_lossy(first)
@@ -209,13 +204,22 @@ fn choose_separator(
                 separator_name(other),
                 separator_name(one)
             ),
-            match one {
-                b'\t' => "specify the separator, as in --separator tab",
-                _ => "specify the separator, as in --separator ';'",
+            &match one {
+                b'\t' => "specify the separator, as in --separator tab".to_owned(),
+                _ => format!("specify the separator, as in --separator '{}'", char::from(other)),
             },
         ),
         [.., (_, separator)] => Ok(separator),
     }
+}
+
+/// Whether another separator splits the first record so that all its tabs are in quoted cells.
+fn has_only_quoted_tabs(text: &[u8], candidates: &[u8]) -> bool {
+    let hides_tabs = |cell: &Cell| cell.quoted || !cell.text.contains(&b'\t');
+    candidates.iter().filter(|separator| **separator != b'\t').any(|separator| {
+        let records = sample(text.trim_ascii_start(), *separator);
+        records.first().is_some_and(|cells| cells.len() > 1 && cells.iter().all(hides_tabs))
+    })
 }
 
 /// Whether a tab splits every record after the first.
@@ -241,68 +245,6 @@ fn is_spaced<'a>(rows: impl Iterator<Item = &'a [Cell]>) -> bool {
     cells.len() > 1 && cells.iter().all(|cell| cell.text.starts_with(b" "))
 }
 
-/// Fails if the first record of a table without a known header has more than a key and a value, or
-/// may be a title or a header. A header has common column names, or the only value that is not a
-/// number.
-fn check_first_record(rows: &[&[Cell]], is_plain_tsv: bool) -> Result<(), DetectionError> {
-    let [first, rest @ ..] = rows else { return Ok(()) };
-    let width = filled(first);
-    if width > 2 && !is_plain_tsv {
-        return refuse(
-            format!("it has {width} columns and no header that names `key` and `value`"),
-            "select the key and value columns by number or name: --columns 1,2",
-        );
-    }
-    let data = if is_plain_tsv { "--format tsv" } else { "--columns 1,2" };
-    if width == 1 && rest.iter().any(|cells| filled(cells) > 1) {
-        return refuse(
-            format!("its first line, {}, has no value", String::from_iter(names(first))),
-            &format!("remove it if it is a title, or use {data} if it is data"),
-        );
-    }
-    let has_number = |cells: &&[Cell]| {
-        names(cells).nth(1).is_some_and(|text| text.replace(',', ".").parse::<f64>().is_ok())
-    };
-    let valued = Vec::from_iter(rest.iter().copied().filter(|cells| filled(cells) > 1));
-    let is_odd = valued.len() > 1 && !has_number(first) && valued.iter().all(has_number);
-    if width > 1 && (is_odd || names(first).all(is_column_name)) {
-        let [key, value] = [0, 1].map(|column| names(first).nth(column).unwrap_or_default());
-        return refuse(
-            format!("its first line, {key},{value}, could be a header or data"),
-            &format!(
-                "{} if it is a header, or use {data} if it is data",
-                header_remedy(key, value)
-            ),
-        );
-    }
-    Ok(())
-}
-
-/// Whether a cell is like `email`, `user_id`, `fullName`, `Product Name` or `keys`.
-fn is_column_name(cell: &str) -> bool {
-    let is_common = |word: &str| {
-        let singular = word.strip_suffix('s').unwrap_or(word);
-        COMMON_COLUMN_NAMES.split(' ').any(|common| common == singular)
-    };
-    let is_letter = |c: char| c.is_alphabetic() || " _-()".contains(c);
-    let last_hump =
-        cell.rfind(char::is_uppercase).map(|at| &cell[at..]).filter(|hump| hump.len() > 1);
-    let mut words = cell.split([' ', '_', '-']).chain(last_hump);
-    let is_short = cell.split(' ').count() <= 2;
-    is_short && cell.chars().all(is_letter) && words.any(|word| is_common(&word.to_lowercase()))
-}
-
-/// Says how to skip a header with these two names.
-fn header_remedy(key: &str, value: &str) -> String {
-    let is_usable = |name: &str| !name.is_empty() && !name.starts_with('-') && !name.contains(',');
-    match (shlex::try_quote(key), shlex::try_quote(value)) {
-        (Ok(one), Ok(other)) if is_usable(key) && is_usable(value) && key != value => {
-            format!("use --columns {one},{other}")
-        }
-        _ => "remove it".to_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -320,26 +262,14 @@ mod tests {
 
     #[test]
     fn layout_detection_handles_common_tables() {
-        let (tsv, comma) = ("TSV, no header", "CSV, `,`, 2 columns, no header");
+        let tsv = "TSV, no header";
         for (text, description) in [
             ("apple\t1\npear\t2\n", tsv),
             ("apple\tred\tround\npear\tgreen\n", tsv),
             ("apple\t\"1\"\npear\t\"say \\\"hi\\\"\"\n", tsv),
             ("", tsv),
             ("key\tvalue\napple\t1\n", "TSV, header: key, value"),
-            ("apple,1\npear,2\n", comma),
-            ("apple, 1\npear, 2\n", comma),
-            ("apple,\"red, juicy\"\npear,\n\n,,\n", comma),
-            ("sep=;\r\napple;1\r\n", "CSV, `;`, 2 columns, no header"),
-            ("apple;1,50\npear;2\n", "CSV, `;`, 2 columns, no header"),
-            ("apple,\"red; juicy\"\npear,green\n", comma),
-            ("apple;\"1,5\"\npear;\"2,5\"\n", "CSV, `;`, 2 columns, no header"),
             ("login_title\tEnter your name\nb\tc\n", tsv),
-            ("name,Alice\nuser:1,text\n", comma),
-            ("key1,value1\nkey2,value2\n", comma),
-            ("a,x\nb,\"y\tz\"\nc,w\n", comma),
-            ("apple|1\rpear|2\r", "CSV, `|`, 2 columns, no header"),
-            ("apple,\"1\n2\"\rpear,2\r", "CSV, `,`, 2 columns, no header"),
             ("\"apple\"\t\"1\"\n\"pear\"\t\"2\"\n", "CSV, tab, 2 columns, no header"),
             ("apple\t\"say \"\"hi\"\"\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
             ("apple\t\"two\nlines\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
@@ -348,6 +278,9 @@ mod tests {
             ("\"key\"\t\"value\"\n1\t\"a\"\n", "CSV, tab, 2 columns, header: key,value"),
             ("apple\t1\t\npear\t2\t\n", "CSV, tab, 2 columns, no header"),
             ("apple\t\npear\t\n", tsv),
+            ("fields\tid,key,value\nrow1\t1,color,red\n", tsv),
+            ("a\t{\"x\":1,\"y\":2}\n", tsv),
+            ("key,value\nfields,id;key;value\n", "CSV, `,`, 2 columns, header: key,value"),
             ("Fruit\n\nKey , Value\napple, 1\n", "CSV, `,`, 2 columns, header: Key,Value"),
             (
                 "key;note;value\na;b;c\n",
@@ -355,6 +288,36 @@ mod tests {
             ),
         ] {
             assert_eq!(guessed(text).as_deref(), Ok(description), "{text}");
+        }
+    }
+
+    #[test]
+    fn csv_without_a_known_header_is_read_only_by_column_numbers() {
+        let numbered =
+            ReadOptions { columns: Some(["1", "2"].map(str::to_owned)), ..ReadOptions::default() };
+        let comma = "CSV, `,`, 2 columns, no header";
+        for (text, description) in [
+            ("alpha,beta\napple,red\n", comma),
+            ("\"a\",\"x\ty\"\n\"b\",\"z\tw\"\n", comma),
+            ("a,\"x\ty\"\nb,\"z\tw\"\n", comma),
+            ("country,2024\nNorway,5\n", comma),
+            ("apple,1\npear,2\n", comma),
+            ("apple, 1\npear, 2\n", comma),
+            ("apple,\"red, juicy\"\npear,\n\n,,\n", comma),
+            ("sep=;\r\napple;1\r\n", "CSV, `;`, 2 columns, no header"),
+            ("apple;1,50\npear;2\n", "CSV, `;`, 2 columns, no header"),
+            ("apple,\"red; juicy\"\npear,green\n", comma),
+            ("apple;\"1,5\"\npear;\"2,5\"\n", "CSV, `;`, 2 columns, no header"),
+            ("name,Alice\nuser:1,text\n", comma),
+            ("key1,value1\nkey2,value2\n", comma),
+            ("a,x\nb,\"y\tz\"\nc,w\n", comma),
+            ("apple|1\rpear|2\r", "CSV, `|`, 2 columns, no header"),
+            ("apple,\"1\n2\"\rpear,2\r", "CSV, `,`, 2 columns, no header"),
+        ] {
+            let refusal = guessed(text).unwrap_err();
+            assert!(refusal.contains("could be a header or data"), "{text}: {refusal}");
+            assert!(refusal.ends_with("use --columns 1,2 if it is data"), "{text}: {refusal}");
+            assert_eq!(describe(text, &numbered).as_deref(), Ok(description), "{text}");
         }
     }
 
@@ -367,13 +330,17 @@ mod tests {
             ("name\tprice\napple\t1\n", "could be a header or data", "--format tsv"),
             ("Fruit,\napple,red\n", "its first line, Fruit, has no value", "--columns 1,2"),
             ("Fruit\t\napple\tred\n", "its first line, Fruit, has no value", "--format tsv"),
-            ("a,b,c\nd,e,f\n", "has 3 columns", "--columns 1,2"),
+            ("id,name,age\n1,Ann,3\n", "has 3 columns", "is a header, use --columns id,name;"),
+            ("a|x,y\nb|z,w\n", "could be `|` or `,`", "--separator '|'"),
+            ("a,1\nb,2\nkey;value\nc;3\n", "line 1 comes before the header", "if it is a title"),
+            ("a\t1\nid,key,value\n", "line 1 comes before the header", "--columns 1,2"),
             ("name,price\napple,1\n", "could be a header or data", "--columns name,price"),
-            ("fruit,euro\napple,1\npear,2.5\n", "could be a header", "--columns 1,2"),
+            ("fruit\teuro\napple\t1\npear\t2.5\n", "could be a header", "--columns fruit,euro"),
+            ("1,2\n3,4\n", "could be a header", "remove it if"),
             ("fruit,in euro\na,1\nb,2\n", "could be a header", "--columns fruit,'in euro'"),
             ("fruit;euro, net\na;1\nb;\nc;2\n", "could be a header", "remove it"),
-            ("user_id,Email\n1,a@b\n", "could be a header", "--columns user_id,Email"),
-            ("userId,fullName\n1,Ann\n", "could be a header", "--columns userId,fullName"),
+            ("user_id\tEmail\n1\ta@b\n", "could be a header", "--columns user_id,Email"),
+            ("userId\tfullName\n1\tAnn\n", "could be a header", "--columns userId,fullName"),
             ("Product Name\tlabels\na\tb\n", "could be a header", "--format tsv"),
             ("Fruit, 2024\na\tx,1\nb\ty,2\n", "has no tab, but the others", "is a title"),
             ("apple=1\npear=2\n", "no tab, comma, semicolon or |", "--separator"),
@@ -402,7 +369,7 @@ mod tests {
         assert!(
             describe(three, &named(columns("name", "euro"), None)).unwrap_err().contains("`euro`")
         );
-        let colon = describe("apple:1\npear:2\n", &named(None, Some(b':')));
+        let colon = describe("apple:1\npear:2\n", &named(columns("1", "2"), Some(b':')));
         assert_eq!(colon.as_deref(), Ok("CSV, `:`, 2 columns, no header"));
         let tabs = "key\tvalue\napple\t1\n";
         assert_eq!(

@@ -69,6 +69,16 @@ pub struct DetectionError {
     pub hint: String,
 }
 
+pub fn refuse<T>(message: String, hint: &str) -> Result<T, DetectionError> {
+    Err(DetectionError { message, hint: hint.into() })
+}
+
+/// Parses column numbers, which start at 1, into indexes.
+pub fn column_numbers(columns: &[String; 2]) -> Option<(usize, usize)> {
+    let index = |text: &String| text.parse::<usize>().ok()?.checked_sub(1);
+    Some((index(&columns[0])?, index(&columns[1])?))
+}
+
 impl Layout {
     /// Detects the layout from a sample. `is_complete` means that `text` is the whole input.
     pub fn detect(

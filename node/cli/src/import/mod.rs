@@ -15,6 +15,7 @@ mod detect;
 mod driver;
 mod duplicates;
 mod elements;
+mod first_record;
 mod input;
 mod layout;
 pub(crate) mod line;
@@ -65,10 +66,10 @@ for binary data), and optionally \"content_type\" and \"expires_ms\" (Unix milli
 field overrides --bucket. Expired values are skipped. A value that is not a string is stored as
 JSON text with the type application/json. Keys with siblings require --siblings keep.
 
-A header with the columns key and value is recognized; use --columns to select others. Blank
-lines are skipped. Input is UTF-8, or UTF-16 with a byte order mark, unless --encoding is given,
-and may be compressed with gzip. The whole file is validated before anything is stored. For
-duplicate keys the later line wins.
+A header with the columns key and value is recognized; use --columns to select others. CSV without
+a header needs --columns 1,2. Blank lines are skipped. Input is UTF-8, or UTF-16 with a byte order
+mark, unless --encoding is given, and may be compressed with gzip. The whole file is validated
+before anything is stored. For duplicate keys the later line wins.
 
 An interrupted import resumes when run again. Progress is saved in FILE.kvasir-import, which is
 removed on completion. Some lines may be sent twice; this leaves no siblings, because equal
@@ -149,6 +150,26 @@ pub struct Import {
 }
 
 impl Import {
+    /// Returns the given options that decide how a file is read.
+    fn read_options(&self) -> String {
+        let encoding = |encoding| match encoding {
+            TextEncoding::Encoded(known) => known.name(),
+            TextEncoding::Bytes => "bytes",
+        };
+        let separator =
+            |byte| if byte == b'\t' { "tab".into() } else { format!("'{}'", char::from(byte)) };
+        let quoted = |name: &String| shlex::try_quote(name).unwrap_or_default().into_owned();
+        let options = [
+            self.format.map(|format| format!("--format {}", format.name())),
+            self.separator.map(|byte| format!("--separator {}", separator(byte))),
+            self.columns
+                .as_ref()
+                .map(|columns| format!("--columns {}", columns.each_ref().map(quoted).join(","))),
+            self.encoding.map(|given| format!("--encoding {}", encoding(given))),
+        ];
+        Vec::from_iter(options.into_iter().flatten()).join(" ")
+    }
+
     /// Returns the bucket for records that specify none.
     fn bucket(&self) -> &str {
         self.bucket.as_deref().unwrap_or("default")
@@ -224,6 +245,7 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
     };
     if let (Some(state), Some(path)) = (&earlier, &state_path) {
         state.check(path, &arguments.file, arguments.bucket())?;
+        state.check_options(path, &arguments.read_options())?;
     }
     let checked = check::check(arguments)?;
     if let (Some(state), Some(path)) = (&earlier, &state_path) {

@@ -217,7 +217,9 @@ impl ImportJob<'static> for ImportRun<'_> {
                     "restore the file and run the same command again",
                 )
             })
-            .and_then(|state| state.with_start(&self.start).save(path));
+            .and_then(|state| {
+                state.of_run(&self.start, Some(self.arguments.read_options())).save(path)
+            });
         match saved {
             Ok(()) => self.saved = position,
             Err(failure) => self.stop(failure),

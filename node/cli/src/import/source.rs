@@ -29,6 +29,8 @@ pub struct RecordReader {
     options: ParseOptions,
     records: u64,
     tsv: TsvParser,
+    /// The header line of plain TSV, once it has been read.
+    tsv_header: Vec<u8>,
 }
 
 enum Input {
@@ -44,7 +46,14 @@ impl RecordReader {
             }
             _ => Input::Lines(Lines::new(text, options)),
         };
-        Self { input, layout: layout.clone(), options, records: 0, tsv: TsvParser::default() }
+        Self {
+            input,
+            layout: layout.clone(),
+            options,
+            records: 0,
+            tsv: TsvParser::default(),
+            tsv_header: Vec::new(),
+        }
     }
 
     pub fn next(&mut self) -> Result<Option<SourceRecord>, SourceError> {
@@ -72,10 +81,13 @@ impl RecordReader {
                         }
                     }
                     _ if lines.text().trim_ascii().is_empty() => None,
-                    Layout::Lines(header_lines) if number < *header_lines => None,
+                    Layout::Lines(header_lines) if number < *header_lines => {
+                        self.tsv_header = lines.text().to_vec();
+                        None
+                    }
                     Layout::Lines(1..)
                         if !options.is_literal
-                            && malformed(line, repeats_header(lines.text()))? =>
+                            && malformed(line, repeats_header(lines.text(), &self.tsv_header))? =>
                     {
                         None
                     }
@@ -144,7 +156,12 @@ mod tests {
     };
 
     fn source(text: &'static [u8]) -> RecordReader {
-        let layout = Layout::detect(text, true, &ReadOptions::default()).unwrap();
+        let numbered =
+            ReadOptions { columns: Some(["1", "2"].map(str::to_owned)), ..ReadOptions::default() };
+        let layout = Layout::detect(text, true, &ReadOptions::default()).unwrap_or_else(|error| {
+            assert!(error.hint.contains("--columns 1,2"), "{}", error.message);
+            Layout::detect(text, true, &numbered).unwrap()
+        });
         let end = crate::import::text::line_end(text);
         RecordReader::new(Box::new(text), &layout, ParseOptions { line_end: end, ..STRICT })
     }
@@ -170,7 +187,7 @@ mod tests {
             b"apple\t1\npear\t2\r\r\n",
             b"apple; 1\npear; 2\n",
             b"key\tvalue\napple\t1\npear\t2\n\t\n",
-            b"key\tvalue\napple\t1\nkey\tvalue\npear\t2\n",
+            b"Key\tValue\napple\t1\nKey\tValue\npear\t2\n",
             b"key,value\r\napple,1\r\n\r\npear,2\r\n,\r\n",
             b"\"apple\";\"1\"\n\"pear\";\"2\"\n",
             b"{\"key\":\"apple\",\"value\":\"1\"}\n\n{\"key\":\"pear\",\"value\":2}\n",
@@ -191,6 +208,8 @@ mod tests {
             (&b"a,1\n\xef\xbb\xbfb,2\n"[..], "byte order mark"),
             (b"key\tvalue\na\t1\nvalue\tkey\n2\tb\n", "line 3: it is a header"),
             (b"key\tvalue\na\t1\n\"key\"\t\"value\"\n", "line 3: it is a header"),
+            (b"key\tvalue\na\t1\nKEY\tVALUE\n", "line 3: it is a header"),
+            (b"key,value,a,b,c\na,1,x,y,z\nvalue,key\n2,b\n", "line 3: it looks like the header"),
             (b"a\t1\rb\t2\n", "carriage return"),
             (b"a,1\n\rb,2\n", "carriage return"),
             (b"a\t12\"\rb\t2\r", "carriage return"),

@@ -36,6 +36,9 @@ pub struct ImportState {
     pub place: FilePosition,
     #[serde(default)]
     pub start: ImportStart,
+    /// The options that decide how the input is read. A state file of 0.9 does not have them.
+    #[serde(default)]
+    pub options: Option<String>,
 }
 
 impl ImportState {
@@ -60,11 +63,12 @@ impl ImportState {
             )?,
             place: position,
             start: ImportStart::default(),
+            options: None,
         })
     }
 
-    pub fn with_start(self, start: &ImportStart) -> Self {
-        Self { start: start.clone(), ..self }
+    pub fn of_run(self, start: &ImportStart, options: Option<String>) -> Self {
+        Self { start: start.clone(), options, ..self }
     }
 
     /// Reads a state file. Returns `None` if it does not exist.
@@ -82,7 +86,7 @@ impl ImportState {
         let current = Self::new(input, bucket, &self.form, self.place).map_err(|error| {
             unusable(path, &format!("{}: {error}", input.display()), STATE_FLAG)
         })?;
-        if current.with_start(&self.start) != *self {
+        if current.of_run(&self.start, self.options.clone()) != *self {
             return Err(unusable(
                 path,
                 &format!("{} has changed since the previous run", input.display()),
@@ -90,6 +94,18 @@ impl ImportState {
             ));
         }
         Ok(())
+    }
+
+    /// Checks that the rest of the file will be read as its beginning was.
+    pub fn check_options(&self, path: &Path, options: &str) -> Result<(), Failure> {
+        let reason = match self.options.as_deref().filter(|before| *before != options) {
+            None => return Ok(()),
+            Some("") => "the previous run had no --format, --separator, --columns or --encoding",
+            Some(before) => &format!("the previous run read the file with {before}"),
+        };
+        let mut failure = unusable(path, reason, STATE_FLAG);
+        failure.hint = format!("resume with the same options, {}", failure.hint);
+        Err(failure)
     }
 
     /// Checks that the file was read in the same format before, so that record numbers match.

@@ -72,20 +72,32 @@ impl TableLayout {
         pair(key, ImportValue::plain(value.into())).map(Some)
     }
 
-    /// Whether a record is the header or the `sep=` line of a file that was appended.
+    /// Whether a record is the header or the `sep=` line of a file that was appended. Fails if it
+    /// could be the header of a file with another layout.
     fn repeats_header(&self, cells: &[Cell]) -> Result<bool, String> {
         if self.header_records > 0 && names(cells).eq(["sep="]) {
             return Ok(true);
         }
         let Some(header) = &self.header else { return Ok(false) };
-        let is_in_record = |name: &String| names(cells).any(|cell| cell.eq_ignore_ascii_case(name));
-        if filled(cells) != header.len() || !header.iter().all(is_in_record) {
-            return Ok(false);
-        }
-        if names(cells).zip(header).all(|(cell, name)| cell.eq_ignore_ascii_case(name)) {
+        if names(cells).eq(header) {
             return Ok(true);
         }
-        Err("it is a header with the columns in another order: import joined files one at a time"
+        let is = |cell: &str, name: &String| cell.trim_matches('"').eq_ignore_ascii_case(name);
+        let named =
+            Vec::from_iter(names(cells).filter(|cell| header.iter().any(|name| is(cell, name))));
+        let has = |column: usize| named.iter().any(|cell| is(cell, &header[column]));
+        let chosen = [self.key_column, self.value_column];
+        let holds_name = |column: usize| {
+            let cell = names(cells).nth(column).unwrap_or_default();
+            chosen.iter().any(|name| is(cell, &header[*name]))
+        };
+        // In a wide table, two cells of other columns may equal the chosen names by chance.
+        let is_like = named.len() * 2 >= header.len().max(3) || chosen.into_iter().all(holds_name);
+        if !is_like || !chosen.into_iter().all(has) {
+            return Ok(false);
+        }
+        Err("it looks like the header in another form: import joined files one at a time, or, if \
+             it is data, remove the header and give --columns as numbers"
             .into())
     }
 }
@@ -153,8 +165,11 @@ mod tests {
         }
         assert_eq!(pair(";;"), Ok(None));
         assert_eq!(pair("key;value;note"), Ok(None), "two concatenated files");
-        assert_eq!([pair("sep=;"), pair("Key;Value;Note")], [Ok(None), Ok(None)]);
-        assert!(pair("value;key;note").unwrap_err().contains("in another order"));
+        assert_eq!(pair("sep=;"), Ok(None));
+        for other in ["Key;Value;Note", "value;key;note", "key;other;value"] {
+            assert!(pair(other).unwrap_err().contains("in another form"), "{other}");
+        }
+        assert!(pair("key;1;note").unwrap().is_some());
         assert!(pair("apple;1;a;b").unwrap_err().contains("4 cells, not 3"));
         assert!(pair("apple").unwrap_err().contains("1 cell separated by `;`"));
         assert!(pair(";1").unwrap_err().contains("the key is empty"));

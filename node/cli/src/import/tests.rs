@@ -167,6 +167,8 @@ fn import_reports_rejected_line_and_resumes_there() {
         assert!(failure.message.contains("line 300: "), "{failure}");
         let state = ImportState::load(&state::default_path(&file)).unwrap().unwrap();
         assert_eq!((state.place.lines, state.place.pairs), (299, 299));
+        let swapped = start(&file, &url, &["--columns", "2,1"]).await.unwrap_err();
+        assert!(swapped.message.contains("the previous run had no --format"), "{swapped}");
         // Once the cause is fixed, only the remaining lines are sent.
         *server.rejected_key.borrow_mut() = None;
         server.requests.set(0);
@@ -277,12 +279,13 @@ fn import_reads_common_encodings_and_gzip() {
             let expected = ("/v1/kv/default/caf%C3%A9".to_owned(), "1".to_owned());
             assert_eq!(stored.into_iter().collect::<Vec<_>>(), [expected], "{number}");
         }
-        let refused: [(Vec<u8>, &str, &str); 6] = [
+        let refused: [(Vec<u8>, &str, &str); 7] = [
+            (b"Schl\xfcssel;Wert\na;1\n".to_vec(), "first line is not UTF-8", "--encoding"),
             (latin, "line 2: invalid UTF-8 byte 0xe9", "--encoding"),
             (utf16(plain, u16::to_le_bytes, b""), "is not CSV, TSV or JSON", "--encoding utf-16le"),
             (utf16("a\t1\n", u16::to_be_bytes, b""), "is not CSV, TSV or JSON", "utf-16be"),
             (
-                b"\xff\xfea\0,\0x\0\n\0b\0,\0\0\xd8\n\0".to_vec(),
+                b"\xff\xfea\0\t\0x\0\n\0b\0\t\0\0\xd8\n\0".to_vec(),
                 "line 2: invalid UTF-16LE",
                 "--encoding",
             ),
@@ -303,7 +306,7 @@ fn import_reads_common_encodings_and_gzip() {
 #[test]
 fn options_decide_about_quotes_and_carriage_returns() {
     let ditto = "key\tvalue\tnote\na\t\"1\"\t\"\nb\t2\t\"\n";
-    let cases: [(_, _, Result<&[&str], _>); 13] = [
+    let cases: [(_, _, Result<&[&str], _>); 19] = [
         ("id\ttitle\na\t\"x\"\nb\t\"y\" z\n", "--columns id,title", Ok(&["\"x\"", "\"y\" z"])),
         ("id\ttitle\na\t\"x\nb\ty\"\n", "--columns id,title", Err("line 2: ambiguous quotes")),
         ("key\tvalue\tnote\na\t\"x, y\"\tn\n", "", Ok(&["x, y"])),
@@ -312,6 +315,12 @@ fn options_decide_about_quotes_and_carriage_returns() {
         (ditto, "--format csv", Ok(&["1"])),
         ("\"x\" y\ta\tn\n", "--format tsv --columns 2,1", Ok(&["\"x\" y"])),
         ("a\tx\nb\ty\tnote\n", "--columns 1,2", Ok(&["x", "y"])),
+        ("alpha,beta\na,x\n", "", Err("could be a header or data")),
+        ("alpha,beta\na,x\n", "--columns alpha,beta", Ok(&["x"])),
+        ("alpha,beta\na,x\n", "--columns 1,2", Ok(&["x", "beta"])),
+        ("alpha,beta\na,x\n", "--format tsv --separator ,", Err("could be a header or data")),
+        ("de,en\nHaus,house\nDE,EN\n", "--columns de,en", Err("line 3: it looks like the header")),
+        ("n\tp\na\t1\n\"n\"\t\"p\"\n", "--columns n,p", Err("line 3: it looks like the header")),
         ("code,CODE\nde,DE\n", "--columns code,CODE", Ok(&["DE"])),
         ("a\t1\nb\t2\r\n", "--format tsv", Ok(&["1", "2\r"])),
         ("a\t1\r\nb\t2\r\n", "--format tsv", Ok(&["1", "2"])),

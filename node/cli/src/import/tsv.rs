@@ -58,7 +58,7 @@ impl TsvParser {
 }
 
 /// Whether a line is the header of a file that was appended. Fails if that file has another layout.
-pub fn repeats_header(text: &[u8]) -> Result<bool, String> {
+pub fn repeats_header(text: &[u8], header: &[u8]) -> Result<bool, String> {
     let has = |name: &str| {
         text.split(|byte| *byte == b'\t').any(|cell| {
             let unquoted = cell.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\""));
@@ -66,8 +66,10 @@ pub fn repeats_header(text: &[u8]) -> Result<bool, String> {
         })
     };
     match has("key") && has("value") {
-        true if !text.eq_ignore_ascii_case(b"key\tvalue") => {
-            Err("it is a header in another form: import joined files one at a time".into())
+        true if text != header => {
+            Err("it is a header in another form: import joined files one at a time, or, if it is \
+                 data, use --format tsv"
+                .into())
         }
         is_header => Ok(is_header),
     }
