@@ -22,6 +22,8 @@ pub enum RequestFault {
     Healthy,
     /// Responds with this status without executing the request.
     ErrorStatus(u16),
+    /// Responds as S3 does when an upload has stalled.
+    Stalled,
     /// Executes the request, then closes the connection without responding.
     ResponseLost,
     /// Executes the request after a delay.
@@ -137,6 +139,12 @@ impl FakeS3 {
             let mut response = Response::new(Full::from("<Error><Code>Told</Code></Error>"));
             *response.status_mut() = StatusCode::from_u16(status).unwrap();
             response.headers_mut().insert("location", "/b/elsewhere".parse().unwrap());
+            return Ok(response);
+        }
+        if fault == RequestFault::Stalled {
+            let mut response =
+                Response::new(Full::from("<Error><Code>RequestTimeout</Code></Error>"));
+            *response.status_mut() = StatusCode::BAD_REQUEST;
             return Ok(response);
         }
         if fault == RequestFault::Slow {

@@ -102,9 +102,7 @@ impl S3Storage {
         let Err(error) = checksummed.put(&path, bytes.clone().into()).await else { return Ok(()) };
         // Servers that lack checksums reject the header, each in its own words. Doing without it is
         // safe, because the signature covers the content too.
-        let text = error.to_string();
-        let may_lack_checksums =
-            text.contains("status code: 400") || text.contains("status code: 501");
+        let may_lack_checksums = error.to_string().contains("status code: 400");
         if !may_lack_checksums || without_default().await.is_err() {
             return Err(failed(error));
         }
@@ -345,17 +343,25 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn stalled_upload_is_retried_with_its_checksum() {
+        let fake = FakeS3 { checksums: Checksums::Required, ..FakeS3::default() };
+        let storage = open(&fake.start().await, ("b", ""), &[]).await.unwrap();
+        fake.faults.lock().unwrap().extend([RequestFault::Stalled; 2]);
+        storage.put("f", "x".into()).await.unwrap();
+        assert!(fake.faults.lock().unwrap().is_empty());
+    }
+
+    #[tokio::test]
     async fn default_checksum_is_dropped_for_a_server_that_rejects_it() {
         for status in [400, 501] {
             let fake = FakeS3 { checksums: Checksums::Rejected(status), ..FakeS3::default() };
             let endpoint = fake.start().await;
-            // Status 501 is retried until the timeout.
-            let open = |env| open_with_timeout(&endpoint, ("b", ""), env, Duration::from_secs(2));
+            let open = |env| open(&endpoint, ("b", ""), env);
             let storage = open(&[]).await.unwrap();
-            storage.put("f", "x".into()).await.unwrap();
             let before = *fake.requests.lock().unwrap();
+            storage.put("f", "x".into()).await.unwrap();
             storage.put("g", "x".into()).await.unwrap();
-            assert_eq!(*fake.requests.lock().unwrap(), before + 1);
+            assert_eq!(*fake.requests.lock().unwrap(), before + 3, "one is refused");
             let explicit = open(&[("AWS_CHECKSUM_ALGORITHM", "sha256")]).await.unwrap();
             explicit.put("h", "x".into()).await.unwrap_err();
         }

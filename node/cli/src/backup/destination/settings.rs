@@ -56,6 +56,18 @@ impl Environment {
             ])
     }
 
+    /// Explains a lack of credentials by a platform identity that is only partly usable.
+    fn explain(&self, failure: Failure) -> Failure {
+        match self.has(&["AWS_CONTAINER_CREDENTIALS_FULL_URI"]) {
+            true => Failure::usage(
+                "AWS_CONTAINER_CREDENTIALS_FULL_URI needs its token in a file; \
+                 AWS_CONTAINER_AUTHORIZATION_TOKEN is not supported",
+                "write the token to a file, and name it in AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE",
+            ),
+            false => failure,
+        }
+    }
+
     /// Reads an AWS configuration file. Returns an empty string if it does not exist.
     fn read_file(&self, variable: &str, name: &str) -> Result<String, Failure> {
         let default_path = || self.first(&["HOME"]).map(|home| format!("{home}/.aws/{name}"));
@@ -117,7 +129,7 @@ impl Settings {
                 .extend([("endpoint_url", Key::Endpoint), ("s3.endpoint_url", Key::S3Endpoint)]);
         }
         if !environment.has_identity() {
-            check_keys(name, &profile)?;
+            check_keys(name, &profile).map_err(|failure| environment.explain(failure))?;
             from_profile.push(("aws_access_key_id", Key::AccessKeyId));
             from_profile.push(("aws_secret_access_key", Key::SecretAccessKey));
             from_profile.push(("aws_session_token", Key::Token));
@@ -136,7 +148,21 @@ impl Settings {
             environment.first(&["AWS_CA_BUNDLE"]).or(profile.get("ca_bundle").map(String::as_str));
         let ca_bundle = ca_bundle.or(environment.first(&["SSL_CERT_FILE"])).map(str::to_owned);
         let default_checksum = !environment.has(&["AWS_CHECKSUM_ALGORITHM"]);
-        Ok(Self { builder, default_checksum, ca_bundle })
+        Ok(Self { builder: with_sts_endpoint(builder), default_checksum, ca_bundle })
+    }
+}
+
+/// Exchanges a web identity with the storage's own server, as Amazon's SDKs do, so that its token
+/// does not go to Amazon. An endpoint of Amazon's serves only S3.
+fn with_sts_endpoint(builder: AmazonS3Builder) -> AmazonS3Builder {
+    let is_amazon = |endpoint: &String| {
+        let host = endpoint.parse::<Uri>().ok().and_then(|uri| Some(uri.host()?.to_lowercase()));
+        host.is_some_and(|host| host.trim_end_matches(".cn").ends_with(".amazonaws.com"))
+    };
+    let own = builder.get_config_value(&Key::Endpoint).filter(|endpoint| !is_amazon(endpoint));
+    match builder.get_config_value(&Key::StsEndpoint).or(own) {
+        Some(endpoint) => builder.with_config(Key::StsEndpoint, endpoint),
+        None => builder,
     }
 }
 
@@ -266,5 +292,29 @@ mod tests {
         );
         assert!(load(&[("AWS_PROFILE", "sso")]).unwrap_err().contains("sso_session"));
         assert!(load(&[("HOME", "/none")]).is_err(), "no other credential source may be tried");
+    }
+
+    #[test]
+    fn web_identity_goes_to_the_own_endpoint_unless_that_is_amazons() {
+        let sts = |more: &[(&str, &str)]| {
+            let identity = [("AWS_WEB_IDENTITY_TOKEN_FILE", "token"), ("AWS_ROLE_ARN", "role")];
+            let settings = Settings::load(&Environment::new([&identity, more].concat())).unwrap();
+            settings.builder.get_config_value(&Key::StsEndpoint)
+        };
+        let own = ("AWS_ENDPOINT_URL", "https://minio:9000");
+        assert_eq!(sts(&[own]).as_deref(), Some(own.1));
+        assert_eq!(sts(&[own, ("AWS_ENDPOINT_URL_STS", "https://sts")]).unwrap(), "https://sts");
+        assert_eq!(sts(&[("AWS_ENDPOINT_URL", "https://s3.eu-west-1.amazonaws.com")]), None);
+        assert_eq!(sts(&[("AWS_ENDPOINT_URL_S3", own.1)]), None);
+    }
+
+    #[test]
+    fn container_token_must_be_in_a_file() {
+        let environment = Environment::new([
+            ("AWS_CONTAINER_CREDENTIALS_FULL_URI", "http://127.0.0.1:1"),
+            ("AWS_CONTAINER_AUTHORIZATION_TOKEN", "secret"),
+        ]);
+        let failure = Settings::load(&environment).err().unwrap();
+        assert!(failure.hint.contains("AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"), "{failure}");
     }
 }

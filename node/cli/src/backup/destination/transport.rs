@@ -16,7 +16,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http_body_util::{BodyExt, Full};
 use hyper::header::{HOST, HeaderValue, PROXY_AUTHORIZATION};
-use hyper::{Request, Uri};
+use hyper::{Request, StatusCode, Uri};
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 use kvasir_client::{Connections, SendError, Tls, Wire};
 use object_store::ClientOptions;
@@ -154,9 +154,21 @@ impl Connector {
             self.warning
                 .call_once(|| eprintln!("warning: {server}: {reason}; retrying until --timeout"));
         }
-        let (head, body) = response.map_err(to_http_error)?.into_parts();
+        let (mut head, body) = response.map_err(to_http_error)?.into_parts();
+        head.status = for_retries(head.status, &body);
         let body = Full::<Bytes>::new(body).map_err(|never: Infallible| match never {});
         Ok(HttpResponse::from_parts(head, HttpResponseBody::new(body)))
+    }
+}
+
+/// Returns the status by which `object_store` decides correctly whether to retry. S3 reports a
+/// stalled upload as 400, and 501 is the one server error that no retry cures.
+fn for_retries(status: StatusCode, body: &[u8]) -> StatusCode {
+    let is_timeout = || String::from_utf8_lossy(body).contains("<Code>RequestTimeout</Code>");
+    match status {
+        StatusCode::BAD_REQUEST if is_timeout() => StatusCode::REQUEST_TIMEOUT,
+        StatusCode::NOT_IMPLEMENTED => StatusCode::BAD_REQUEST,
+        other => other,
     }
 }
 
