@@ -26,10 +26,10 @@ jobs:
       fail-fast: false
       matrix:
         group: ${{ fromJSON(needs.list.outputs.groups) }}
-    # The checks install Debian's packages, and create namespaces, cgroups and loop devices.
+    # The checks install Debian's packages, create namespaces, cgroups and loop devices, and load br_netfilter.
     container:
       image: rust:1.95.0-bookworm
-      options: --init --privileged --cgroupns=host --volume /dev:/dev --volume /var/lib/checks
+      options: --init --privileged --cgroupns=host --volume /dev:/dev --volume /lib/modules:/lib/modules:ro --volume /var/lib/checks
     env:
       # containerd cannot keep its layers on the container's own overlay file system.
       KVASIR_KUBE_STATE: /var/lib/checks/kube
@@ -45,6 +45,9 @@ jobs:
       - uses: actions/setup-node@v4
         with:
           node-version: 20
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          init-shell: none
       - name: Tools
         run: |
           git config --global --add safe.directory "$PWD"

@@ -7,9 +7,9 @@ annotations: {}
 # case, unless spec.storage.retention says otherwise.
 keep: false
 
-# Set to true to require TLS and tokens from clients, open the Redis port, and create the KVUser NAME-app with the
-# connection Secret NAME-app. An upgrade that omits this value keeps it. false removes that user and the Redis port,
-# but opening the cluster also takes spec.unauthenticated=true.
+# A new cluster requires TLS and tokens from clients, has the Redis port, and has the KVUser NAME-app with the
+# connection Secret NAME-app. Set this to true to give an existing cluster the same. An upgrade that omits this value
+# keeps it. false removes that user and the Redis port. Only spec.unauthenticated=true opens a cluster.
 secure: null
 
 # `grants`, `token`, `tokenFrom` and `secretMetadata` of that KVUser. By default it may read and write all buckets.
@@ -32,7 +32,8 @@ app: {}
 # applies your value. Leave spec.nodes out if you scale that way, so that `helm rollback` keeps the count too.
 spec: {}
 
-# Alerting rules. Requires the CRDs of the Prometheus operator; set spec.monitoring.podMonitor to collect the metrics.
+# Alerting rules. Requires the CRDs of the Prometheus operator; to collect the metrics, set
+# spec.monitoring.podMonitor here and monitoring.podMonitor in the operator's chart.
 prometheusRule:
   enabled: false
   # Labels for Prometheus to select the PrometheusRule by.

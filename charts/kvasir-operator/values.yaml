@@ -67,7 +67,8 @@ affinity: {}
 priorityClassName: ""
 
 monitoring:
-  # A PodMonitor for the operator's own metrics; needs the CRDs of the Prometheus operator.
+  # A PodMonitor for the operator's own metrics, which the alerts of the kvasir-cluster chart use. It needs the CRDs of
+  # the Prometheus operator.
   podMonitor: false
   interval: 30s
   labels: {}

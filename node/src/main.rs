@@ -61,7 +61,8 @@ fn main() -> ExitCode {
             Ok(config) => {
                 let faults = faults::Faults::default();
                 serve::parent_watch::attach(arguments.exit_with_stdin, faults.clone());
-                serve::run(config, faults, arguments.single_node)
+                let (single_node, clone) = (arguments.single_node, arguments.clone_name);
+                serve::run(config, faults, serve::Options { single_node, clone })
             }
             Err(failure) => cli::finish(Err(failure)),
         },

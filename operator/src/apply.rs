@@ -11,6 +11,7 @@ mod metadata;
 mod secrets;
 mod stateful_sets;
 mod status;
+mod users;
 mod volumes;
 
 use std::sync::Arc;
@@ -30,7 +31,7 @@ use crate::node_admin::{AdminError, NodeAdmin};
 use crate::observe::{is_node_ready, is_running, resource};
 use crate::plan::{PodTarget, Step};
 use crate::render::compare::has_other_owner;
-use crate::render::{self, KINDS, is_custom_kind, names};
+use crate::render::{self, KINDS, PRUNABLE_KINDS, is_custom_kind, names};
 use crate::snapshot::{ObjectName, StepFailure};
 
 /// Time limit for a step, which covers one write to a node and the reads before it.
@@ -52,7 +53,7 @@ pub enum ApplyError {
         help: &'static str,
     },
     /// An object of that name belongs to another owner, and is left unchanged.
-    #[error("{0} exists and belongs to another owner: remove it or choose another name")]
+    #[error("{} exists and belongs to another owner: {}", .0, names::remedy_for_taken(.0))]
     NameTaken(String),
     /// A PVC could not be expanded. It is unchanged, and the step is retried.
     #[error(
@@ -160,6 +161,7 @@ impl ApplyContext {
                 self.apply(cluster, object, &action).await
             }
             Step::CreateToken(secret) => self.create_token(cluster, secret, &action).await,
+            Step::CreateUser(user) => self.create_user(cluster, user, &action).await,
             Step::CreateAuthority { secret, expected_version, at } => {
                 self.create_ca(cluster, (secret, expected_version), *at, &action).await
             }
@@ -189,7 +191,7 @@ impl ApplyContext {
             Step::DeleteUnreadyPod(pod) => {
                 self.delete_pod_unless(cluster, pod, is_node_ready, &action).await
             }
-            Step::DeleteIsolatedPod(pod) => {
+            Step::DeleteIsolatedPod(pod) | Step::DiscardPod(pod) => {
                 self.delete_pod_unless(cluster, pod, |_| false, &action).await
             }
             Step::Shrink { object, uid, resource_version, pod } => {
@@ -208,12 +210,7 @@ impl ApplyContext {
                 self.expand_volume(cluster, (name, uid), size, &action).await
             }
             Step::SetVolumeOwner { name, uid, owned } => {
-                let mut patch = json!({"metadata": {"uid": uid}});
-                if *owned {
-                    let mut owner = render::owner_reference(cluster);
-                    owner["controller"] = json!(false);
-                    patch["metadata"]["ownerReferences"] = json!([owner]);
-                }
+                let patch = owner_patch(cluster, uid, *owned);
                 self.apply_claim_field(cluster, name, "owner", patch, &action).await
             }
             Step::DeleteVolume { name, uid } => {
@@ -454,9 +451,9 @@ impl ApplyContext {
         action: &str,
     ) -> Result<(), ApplyError> {
         // Pods, volumes and StatefulSets have steps of their own.
-        let deletable =
-            ["ConfigMap", "NetworkPolicy", "PodDisruptionBudget", "PodMonitor", "Certificate"];
-        if !deletable.contains(&object.kind.as_str()) {
+        let is_main_service = object.kind == "Service"
+            && [names::cluster(cluster), &names::peers(cluster)].contains(&&*object.name);
+        if !PRUNABLE_KINDS.contains(&object.kind.as_str()) || is_main_service {
             return Err(ApplyError::UnsafePlan(action.to_owned()));
         }
         let api = self.dynamic_api(cluster, &object.kind)?;
@@ -499,6 +496,16 @@ fn map_to_spec_fields(kind: &str, message: &str) -> String {
 
 fn is_owned_elsewhere(cluster: &KVCluster, live: &ObjectMeta) -> bool {
     has_other_owner(cluster, &json!({"metadata": live}))
+}
+
+fn owner_patch(cluster: &KVCluster, uid: &str, is_owned: bool) -> Value {
+    let mut patch = json!({"metadata": {"uid": uid}});
+    if is_owned {
+        let mut owner = render::owner_reference(cluster);
+        owner["controller"] = json!(false);
+        patch["metadata"]["ownerReferences"] = json!([owner]);
+    }
+    patch
 }
 
 fn namespace_of(cluster: &KVCluster) -> String {

@@ -26,6 +26,7 @@ mod destination;
 mod objects;
 mod placement;
 mod pods;
+mod protection;
 mod repair;
 mod restore;
 mod rollout;
@@ -56,6 +57,7 @@ pub use pods::{
     FreeForm, JobResources, Jobs, Monitoring, NetworkPolicySpec, PullPolicy, Resources, SecretName,
     UpdateStrategy, UpdateType,
 };
+pub use protection::Protection;
 pub use repair::RepairSpec;
 pub use restore::{RestoreFrom, RestoreStatus};
 pub use rollout::{RolloutStatus, Trial, TrialRefusal, WorkingTemplate};
@@ -67,7 +69,7 @@ pub use security::{
 };
 pub use status::{
     KVClusterStatus, LossStatus, NodeState, NodeStatus, Operation, OperationStep, OperationType,
-    RepairRecord, RingStatus, condition,
+    RemovalStatus, RepairRecord, RingStatus, condition,
 };
 pub use storage::{Keep, Retention, Storage};
 pub use user::{Grant, KVUser, KVUserSpec, KVUserStatus, Permission, TokenSource, TokenSpec};
@@ -126,7 +128,13 @@ pub use user::{Grant, KVUser, KVUserSpec, KVUserStatus, Permission, TokenSource,
         "self.spec.restoreFrom == oldSelf.spec.restoreFrom"
     ))
         .message("restoreFrom cannot change after a successful restore: keep or remove it; to restore \
-             another backup, create a new KVCluster")
+             another backup, create a new KVCluster"),
+    validation = Rule::new(concat!(
+        "has(oldSelf.spec.tls) || !has(oldSelf.status) || !has(oldSelf.status.tls) || ",
+        "!has(self.spec.tls) || !has(self.spec.tls.secretName)"
+    ))
+        .message("nodes with certificates from different CAs would reject each other: set tls.peers to \
+             Prefer first, wait until status.tls shows it, then set tls.secretName")
 )]
 #[x_kube(validation = Rule::new("self.nodes >= self.replication.factors.map(f, f.factor).sum()")
     .message("nodes must be at least the sum of the replication factors: raise nodes, or lower a factor"))]
@@ -140,9 +148,10 @@ pub use user::{Grant, KVUser, KVUserSpec, KVUserStatus, Permission, TokenSource,
         "self.topology.racks.all(r, r.witness != self.replication.factors.exists(f, f.datacenter == r.datacenter))")
     .message("every rack's data center must be listed in replication.factors, except that of a rack \
          with witness: true, which must not be"))]
-#[x_kube(validation = Rule::new("!self.clientService.redis || has(self.access)")
+#[x_kube(validation = Rule::new(
+        "!self.unauthenticated || !has(self.clientService.redis) || !self.clientService.redis")
     .message("the Redis port requires access control, or anyone who reaches it could read and write \
-         all data: set access, or set clientService.redis to false"))]
+         all data: remove unauthenticated, or set clientService.redis to false"))]
 #[x_kube(validation = Rule::new("!has(oldSelf.access) || has(self.access) || self.unauthenticated")
     .message("removing access would let anyone read and write all data: keep it, or confirm with \
               unauthenticated: true"))]
@@ -266,16 +275,18 @@ pub struct KVClusterSpec {
     #[serde(default)]
     pub network_policy: NetworkPolicySpec,
 
-    /// TLS for client connections and mutual TLS between nodes. If unset, all connections are
-    /// plaintext.
+    /// TLS for client connections and mutual TLS between nodes. If unset, a cluster that was
+    /// created locked requires both, and any other uses plaintext.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
 
     /// Require credentials: those of the cluster's KVUsers, and of an optional access file. If
-    /// unset, every client can read and write.
+    /// unset, a cluster that was created locked requires them too, and gets the KVUser `NAME-app`.
+    /// In any other, every client can read and write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessSpec>,
-    /// Confirm that the cluster is to be open to every client. Required only to remove `access`.
+    /// Open the cluster to every client. Without this, a new cluster is locked, and a locked one
+    /// stays so.
     #[serde(default)]
     pub unauthenticated: bool,
     /// Resources and placement of the pods that back up and restore the cluster.

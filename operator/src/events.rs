@@ -161,9 +161,11 @@ fn progress_event(previous: &Operation, current: &Operation) -> Option<StatusEve
 
 fn is_unhealthy(kind: &str, status: &str) -> bool {
     match kind {
-        condition::DEGRADED | condition::REPAIR_OVERDUE | condition::BACKUP_OVERDUE => {
-            status == "True"
-        }
+        condition::DEGRADED
+        | condition::REPAIR_OVERDUE
+        | condition::BACKUP_OVERDUE
+        | condition::OPEN
+        | condition::SINGLE_COPY => status == "True",
         condition::AVAILABLE | condition::VALID => status == "False",
         _ => false,
     }

@@ -2,8 +2,8 @@
 //!
 //! Most have no cluster or node label, to keep the number of time series independent of the number
 //! of clusters. A cluster's state is in its conditions and its nodes' metrics. Only backup
-//! schedules and access file problems are labelled by cluster, because the nodes cannot report
-//! them.
+//! schedules, access file problems and hibernation are labelled by cluster, because the nodes
+//! cannot report them.
 
 use std::collections::HashMap;
 use std::sync::Mutex;
@@ -30,9 +30,18 @@ pub struct Metrics {
     backup_overdue: IntGaugeVec,
     access_invalid: IntGaugeVec,
     revocation_pending: IntGaugeVec,
+    hibernated: IntGaugeVec,
     /// The labels of each schedule, by its namespace and name.
     schedules: Mutex<HashMap<(String, String), [String; 2]>>,
     last_pass: Mutex<Option<Instant>>,
+}
+
+fn register_duration(registry: &Registry) -> Result<Histogram, prometheus::Error> {
+    let name = "kvasir_operator_pass_duration_seconds";
+    let options = HistogramOpts::new(name, "Duration of a reconciliation pass.");
+    let duration = Histogram::with_opts(options.buckets(PASS_DURATION_BUCKETS.to_vec()))?;
+    registry.register(Box::new(duration.clone()))?;
+    Ok(duration)
 }
 
 impl Metrics {
@@ -55,12 +64,6 @@ impl Metrics {
             Ok::<_, prometheus::Error>(gauge)
         };
         let schedule_gauge = |name, help| gauges(name, help, &["kvcluster", "schedule"]);
-        let duration = HistogramOpts::new(
-            "kvasir_operator_pass_duration_seconds",
-            "Duration of a reconciliation pass.",
-        );
-        let duration = Histogram::with_opts(duration.buckets(PASS_DURATION_BUCKETS.to_vec()))?;
-        registry.register(Box::new(duration.clone()))?;
         #[cfg(target_os = "linux")]
         registry.register(Box::new(ProcessCollector::for_self()))?;
         Ok(Self {
@@ -69,7 +72,7 @@ impl Metrics {
                 "Reconciliation passes, by result.",
                 &["result"],
             )?,
-            duration,
+            duration: register_duration(&registry)?,
             writes: counter(
                 "kvasir_operator_writes_total",
                 "Writes to the API server and to nodes, by step.",
@@ -101,6 +104,11 @@ impl Metrics {
                 "Time since access was taken away that a node may still grant; otherwise absent.",
                 &["kvcluster"],
             )?,
+            hibernated: gauges(
+                "kvasir_operator_hibernated",
+                "1 while a cluster is hibernated, and 0 for any other that this operator manages.",
+                &["kvcluster"],
+            )?,
             schedules: Mutex::default(),
             last_pass: Mutex::new(None),
             registry,
@@ -126,6 +134,18 @@ impl Metrics {
         if let Some(reason) = reason {
             self.failures.with_label_values(&[step, reason]).inc();
         }
+    }
+
+    pub fn set_hibernated(&self, namespace: &str, name: &str, is_hibernated: bool) {
+        let labels = [format!("{namespace}/{name}")];
+        self.hibernated.with_label_values(&labels).set(is_hibernated.into());
+    }
+
+    /// Removes the series of a cluster that is gone, or that another operator manages.
+    pub fn forget_cluster(&self, namespace: &str, name: &str) {
+        self.set_access(namespace, name, false, None);
+        // It fails only if there is no such series.
+        let _ = self.hibernated.remove_label_values(&[format!("{namespace}/{name}")]);
     }
 
     /// Updates a schedule's gauges. `last_success` is a completion time in Unix seconds.
@@ -213,6 +233,7 @@ mod tests {
         metrics.record_step("Apply", Some("Changed"));
         metrics.set_access("ns", "demo", true, Some(1));
         metrics.set_schedule(("ns", "nightly"), "demo", Some(7), true);
+        metrics.set_hibernated("ns", "demo", false);
         let page = metrics.encode().unwrap();
         let list = include_str!("../../docs/reference/operator-metrics.md");
         let on_page = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));

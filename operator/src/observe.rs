@@ -11,6 +11,7 @@ pub mod jobs;
 mod lost_kube_nodes;
 pub mod nodes;
 pub mod operators;
+pub mod protection;
 pub mod secrets;
 mod warnings;
 
@@ -26,6 +27,7 @@ use kvasir_config::STOPPED_HOST_VARIABLE;
 use serde_json::{Value, json};
 
 pub use containers::{is_node_ready, is_running};
+use protection::Protected;
 
 use crate::access::ObservedAccess;
 use crate::crd::{KVCluster, TlsSpec, USUAL_WEIGHT};
@@ -51,7 +53,7 @@ pub struct ObserveContext<'a> {
 /// from the API server fails. A node that does not respond is only recorded as such.
 pub async fn observe(
     context: ObserveContext<'_>,
-    cluster: KVCluster,
+    Protected { cluster, protection, has_default_access }: Protected,
     access: Option<ObservedAccess>,
     now: Timestamp,
     failures: Vec<StepFailure>,
@@ -69,20 +71,12 @@ pub async fn observe(
         .flatten()
         .map(|object| (ObjectName::from_object(&object), object))
         .collect();
-    let claims: Api<PersistentVolumeClaim> = Api::namespaced(context.client.clone(), &namespace);
-    let volumes = with_timeout(claims.list(&selector)).await?.items.into_iter();
-    let volumes = volumes.map(|claim| volume(&cluster, &claim));
-    // Users may put the label on their own PVCs, which must never be resized or deleted.
-    let volumes = volumes.filter(|volume| {
-        volume.name == names::volume(&names::pod(&cluster, &volume.rack, volume.ordinal))
-    });
-    let volumes: BTreeMap<String, ObservedVolume> =
-        volumes.map(|volume| (volume.name.clone(), volume)).collect();
     let stateful_sets = stateful_sets(&cluster, &objects);
     let pods: Api<Pod> = Api::namespaced(context.client.clone(), &namespace);
     let found = with_timeout(pods.list(&selector)).await?.items.into_iter();
     let found = found.filter(|pod| is_own_pod(&cluster, &stateful_sets, pod));
     let observed: Vec<ObservedPod> = found.map(|pod| observe_pod(&pod, now)).collect();
+    let volumes = volumes(context.client, &cluster, &observed).await?;
     let certificates = certificates::observe_certificates(context.client, &cluster).await?;
     let restore = jobs::restore(context.client, &cluster).await?;
     let lost_kube_nodes =
@@ -106,7 +100,38 @@ pub async fn observe(
         env: context.env.clone(),
         failures,
         cluster,
+        protection,
+        has_default_access,
     })
+}
+
+/// Reads the nodes' PVCs: those with the cluster's labels, and any other that a pod mounts as its
+/// own, such as one that was restored from a snapshot.
+async fn volumes(
+    client: &Client,
+    cluster: &KVCluster,
+    pods: &[ObservedPod],
+) -> Result<BTreeMap<String, ObservedVolume>, kube::Error> {
+    let claims: Api<PersistentVolumeClaim> =
+        Api::namespaced(client.clone(), &cluster.namespace().unwrap_or_default());
+    let selector = ListParams::default().labels(&names::selector_text(cluster));
+    let labelled = with_timeout(claims.list(&selector)).await?.items;
+    // Users may put the label on their own PVCs, which must never be resized or deleted.
+    let has_own_name = |volume: &ObservedVolume| {
+        volume.name == names::volume(&names::pod(cluster, &volume.rack, volume.ordinal))
+    };
+    let labelled = labelled.iter().map(|claim| volume(cluster, claim)).filter(has_own_name);
+    let mut all = BTreeMap::from_iter(labelled.map(|volume| (volume.name.clone(), volume)));
+    for pod in pods {
+        if !pod.volume.is_empty()
+            && !all.contains_key(&pod.volume)
+            && let Some(claim) = with_timeout(claims.get_opt(&pod.volume)).await?
+        {
+            let mounted = ObservedVolume { rack: pod.rack.clone(), ..volume(cluster, &claim) };
+            all.extend(has_own_name(&mounted).then(|| (mounted.name.clone(), mounted)));
+        }
+    }
+    Ok(all)
 }
 
 pub async fn with_timeout<T>(

@@ -16,6 +16,16 @@ pub enum Bug {
     IgnoreFullDisks,
     /// Settings are not checked, and a StatefulSet gets every new template at once.
     TrustNewTemplates,
+    /// A volume whose PVC is being deleted counts as sound.
+    IgnoreDeletedClaims,
+    /// A recovery is offered in every state, and its annotation counts in later ones.
+    KeepConfirmations,
+    /// Copies and sites are removed without a confirmation.
+    RemoveUnasked,
+    /// Pods that a quota refuses go unnoticed.
+    IgnoreQuotas,
+    /// A recreated resource may open a cluster that was locked.
+    ForgetProtection,
 }
 
 #[cfg(feature = "planted-bugs")]

@@ -28,8 +28,8 @@ use crate::apply::{ApplyContext, ApplyError};
 use crate::crd::KVCluster;
 use crate::events;
 use crate::metrics::Metrics;
-use crate::observe::{ObserveContext, observe, operators, with_timeout};
-use crate::plan::{Plan, Step, access, plan};
+use crate::observe::{ObserveContext, observe, operators, protection, with_timeout};
+use crate::plan::{Plan, Step, access, hibernate, plan};
 use crate::snapshot::{OperatorEnv, Snapshot, StepFailure};
 
 /// A pass runs no further steps once its snapshot is this old.
@@ -96,7 +96,7 @@ impl Operator {
         failures: Vec<StepFailure>,
     ) -> Result<Option<Duration>, ReconcileError> {
         let Some(mut cluster) = self.read::<KVCluster>(namespace, name).await? else {
-            self.metrics.set_access(namespace, name, false, None);
+            self.metrics.forget_cluster(namespace, name);
             return Ok(None);
         };
         let own = &self.env.operator_namespace;
@@ -104,7 +104,7 @@ impl Operator {
             operators::find_preferred(&self.apply_context.client, &cluster, own).await?
         {
             tracing::info!(other, "the operator in another namespace manages this cluster");
-            self.metrics.set_access(namespace, name, false, None);
+            self.metrics.forget_cluster(namespace, name);
             return Ok(Some(STANDBY_REQUEUE));
         }
         cluster.metadata.managed_fields = None;
@@ -115,13 +115,15 @@ impl Operator {
             nodes: &self.apply_context.nodes,
             env: &self.env,
         };
-        let (observed_access, access_failure) = self.update_access(&cluster).await?;
+        let cluster = protection::complete(context.client, cluster).await?;
+        let (observed_access, access_failure) = self.update_access(&cluster.cluster).await?;
         let snapshot = observe(context, cluster, observed_access, (self.clock)(), failures).await?;
         let observed_at = Instant::now();
         let planned = plan(&snapshot);
         let pending = access::pending_revocation(&snapshot);
         let pending = pending.map(|pending| snapshot.now.duration_since(pending.since).as_secs());
         self.metrics.set_access(namespace, name, access::blocker(&snapshot).is_some(), pending);
+        self.metrics.set_hibernated(namespace, name, hibernate::should_hibernate(&snapshot));
         let mut failures = Vec::from_iter(access_failure);
         failures.extend(self.retain(&snapshot, &planned).await?);
         let cluster = self.update_status(snapshot.cluster, &planned).await?;
@@ -205,7 +207,7 @@ impl Operator {
         self.metrics.record_write("status");
         let written = self.apply_context.write_status(&cluster, &planned.status).await;
         let mut written = written.map_err(ReconcileError::Status)?;
-        written.metadata.managed_fields = None;
+        (written.metadata.managed_fields, written.spec) = (None, cluster.spec);
         self.publish_events(&written, &events::cluster_events(old.as_ref(), &planned.status)).await;
         Ok(written)
     }
@@ -234,8 +236,9 @@ impl Operator {
                 let failure = error.failure(step, cluster.metadata.generation);
                 let non_blocking = failure.non_blocking;
                 failures.push(failure);
-                dependency_missing |=
-                    step.is_pod_dependency() && !matches!(error, ApplyError::NameTaken(_));
+                // Pods would start under another's ServiceAccount, and have its permissions.
+                let is_harmless = matches!(error, ApplyError::NameTaken(_)) && !step.is_account();
+                dependency_missing |= step.is_pod_dependency() && !is_harmless;
                 if !non_blocking {
                     break;
                 }
@@ -256,6 +259,16 @@ impl Operator {
         let api: Api<K> = Api::namespaced(self.apply_context.client.clone(), namespace);
         let read = with_timeout(api.get_opt(name)).await?;
         Ok(read.filter(|object| object.meta().deletion_timestamp.is_none()))
+    }
+
+    /// Reads the cluster of a user, bucket, backup or schedule, with the defaults of its spec.
+    async fn read_cluster(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<KVCluster>, ReconcileError> {
+        let Some(cluster) = self.read(namespace, name).await? else { return Ok(None) };
+        Ok(Some(protection::complete(&self.apply_context.client, cluster).await?.cluster))
     }
 
     /// Writes an object's status, provided that the object has not changed since it was read.

@@ -18,14 +18,19 @@ pub use job::{BackupReport, JobState, ObservedJob};
 
 use crate::access::ObservedAccess;
 use crate::certificates::ObservedCertificates;
-use crate::crd::{KVCluster, NodeStatus};
+use crate::crd::{KVCluster, NodeStatus, Protection};
 
 #[derive(Debug, Clone)]
 pub struct Snapshot {
     /// The time of the snapshot, from which all times in the status derive.
     pub now: Timestamp,
-    /// The resource with its last written status, which contains the journal.
+    /// The resource with its last written status, which contains the journal. Its spec has the
+    /// defaults that `protection` gives it.
     pub cluster: KVCluster,
+    /// The protection that the status or the volumes record.
+    pub protection: Protection,
+    /// Whether the cluster has access control only by default.
+    pub has_default_access: bool,
     /// The cluster's StatefulSets, by rack name.
     pub stateful_sets: BTreeMap<String, ObservedStatefulSet>,
     /// Pods by name. Until the cluster has an ID, only those of its own StatefulSets.
@@ -64,6 +69,12 @@ impl Snapshot {
     pub fn last_pod_of(&self, id: &str) -> Option<&str> {
         let row = self.member_rows().find(|row| row.node_id == id && !row.pod.is_empty())?;
         Some(&row.pod)
+    }
+
+    /// Whether the pod keeps a volume that is being deleted, and is lost when the pod goes.
+    pub fn holds_doomed_volume(&self, pod: &ObservedPod) -> bool {
+        let is_deleting = self.volumes.get(&pod.volume).is_some_and(|volume| volume.deleting);
+        is_deleting && !pod.kube_node.is_empty()
     }
 
     pub fn live_stateful_set(&self, rack: &str) -> Option<&Value> {

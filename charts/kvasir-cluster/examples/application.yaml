@@ -7,9 +7,7 @@ spec:
   image: localhost/kvasir:dev
   nodes: 3
   storage: {size: 1Gi}
-  tls: {clients: Require}
   access: {}
-  clientService: {redis: true}
 ---
 apiVersion: kvasir.dev/v1alpha1
 kind: KVBucket

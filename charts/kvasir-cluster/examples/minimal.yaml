@@ -1,4 +1,4 @@
-# A minimal locked cluster: three nodes, replication factor 3, quorum reads and writes. Clients need a KVUser.
+# Three nodes and three copies, with TLS, tokens and the Redis port. An application needs only the Secret demo-app.
 # kubectl apply -f examples/minimal.yaml
 apiVersion: kvasir.dev/v1alpha1
 kind: KVCluster
@@ -9,5 +9,3 @@ spec:
   image: localhost/kvasir:dev
   storage:
     size: 1Gi
-  tls: {clients: Require}
-  access: {}

@@ -6,6 +6,7 @@ groups:
       - alert: KvasirGone
         expr: |-
           absent(kvasir_node_info{namespace="default",kvasir_dev_cluster="kvasir"})
+          unless on() max(kvasir_operator_hibernated{kvcluster="default/kvasir"}) > 0
         for: 5m
         labels:
           severity: critical

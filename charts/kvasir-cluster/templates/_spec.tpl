@@ -1,11 +1,14 @@
-{{/* The values combined with the live KVCluster, as JSON with the fields spec, annotations, secure and wasSecure. */}}
+{{/* The values combined with the live KVCluster, as JSON with the fields spec, annotations, secure, wasSecure and isOpen. */}}
 {{- define "kvasir-cluster.effective" }}
 {{- $name := include "kvasir-cluster.name" . }}
 {{- /* The KVCluster as it is. Nothing before it is installed, and where helm asks no cluster, as `helm template`. Without
        the definition an install ends in helm's own words about that, which are clearer than those of a lookup. */}}
 {{- $live := dict }}
+{{- $hasServer := false }}
 {{- if or .Release.IsUpgrade (.Capabilities.APIVersions.Has "kvasir.dev/v1alpha1") }}
 {{- $live = lookup "kvasir.dev/v1alpha1" "KVCluster" .Release.Namespace $name }}
+{{- /* Even an empty list shows that there is a server. */}}
+{{- $hasServer = not (empty (or $live (lookup "kvasir.dev/v1alpha1" "KVCluster" .Release.Namespace ""))) }}
 {{- end }}
 {{- $there := dig "spec" dict $live }}
 {{- $spec := deepCopy .Values.spec }}
@@ -37,12 +40,37 @@
 {{- end }}
 {{- end }}
 {{- end }}
+{{- $ownCertificates := or (dig "tls" "secretName" "" $spec) (dig "tls" "secretName" "" $kept) }}
+{{- $hasOpenVolumes := false }}
+{{- if and $hasServer (not $live) }}
+{{- range dig "items" list (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "") }}
+{{- $record := dig "metadata" "annotations" "kvasir.dev/protection" "" . }}
+{{- if and $record (eq $name (dig "metadata" "labels" "kvasir.dev/cluster" "" .)) }}
+{{- $hasOpenVolumes = not (or (fromJson $record).lockedByDefault (fromJson $record).access) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- $ownUsers := or (hasKey $spec "access") (dig "config" "access" "file" "" $spec) }}
+{{- $isLockedAsNew := and $hasServer (not (or $live $hasOpenVolumes $spec.unauthenticated)) }}
 {{- $secure := .Values.secure }}
 {{- $wasSecure := eq "true" (dig "metadata" "annotations" "kvasir.dev/values-secure" "" $live) }}
 {{- if not (kindIs "bool" $secure) }}
 {{- $secure = $wasSecure }}
+{{- /* The operator locks a new cluster in any case. But if it created the user, `app` could not change it later.
+       `helm template` cannot tell that a cluster is new, so only `app` itself decides there. */}}
+{{- if not (or $live $spec.unauthenticated $ownCertificates) }}
+{{- $byHand := or $ownUsers (dig "config" "tls" "dir" "" $spec) }}
+{{- $secure = or (not (empty .Values.app)) (and $isLockedAsNew (not $byHand)) }}
 {{- end }}
-{{- $ownCertificates := or (dig "tls" "secretName" "" $spec) (dig "tls" "secretName" "" $kept) }}
+{{- else if not $secure }}
+{{- /* Otherwise the operator would add the Redis port and the user by default. */}}
+{{- if not (hasKey (dig "clientService" dict $spec) "redis") }}
+{{- $_ := set $kept "clientService" (set (dig "clientService" dict $kept) "redis" false) }}
+{{- end }}
+{{- if and $isLockedAsNew (not $ownUsers) }}
+{{- $_ := set $kept "access" dict }}
+{{- end }}
+{{- end }}
 {{- if and $ownCertificates $secure }}
 {{- fail "secure=true cannot require TLS with spec.tls.secretName, whose key `levels` decides that. try: secure=false with spec.access, spec.clientService.redis and a KVUser" }}
 {{- end }}
@@ -61,11 +89,14 @@
 {{- $filled := dict "clusterName" $name "image" (index .Chart.Annotations "kvasir.dev/image") "storage" (dict "size" "20Gi") }}
 {{- /* A cluster that runs without certificates goes on so until somebody asks for them. */}}
 {{- if not $live }}
-{{- $_ := set $filled "tls" dict }}
+{{- /* An open cluster may be locked later, and a rollback to an empty object would make that null. */}}
+{{- $_ := set $filled "tls" (ternary (dict "clients" "Prefer") dict (and (not $ownCertificates) (not (empty $spec.unauthenticated)))) }}
 {{- end }}
-{{- $nodes := include "kvasir-cluster.nodes" (dict "asked" $spec.nodes "live" $live "namespace" .Release.Namespace) | fromJson }}
+{{- $nodes := include "kvasir-cluster.nodes" (dict "asked" $spec.nodes "live" $live "hasServer" $hasServer) | fromJson }}
 {{- $spec = merge (omit $spec "nodes") $nodes.spec $kept $filled }}
-{{- toJson (dict "spec" $spec "annotations" $nodes.annotations "secure" $secure "wasSecure" $wasSecure) }}
+{{- $lockedByDefault := dig "status" "protection" "lockedByDefault" (not (or $live $hasOpenVolumes)) $live }}
+{{- $isOpen := and (not (hasKey $spec "access")) (or $spec.unauthenticated (not $lockedByDefault)) }}
+{{- toJson (dict "spec" $spec "annotations" $nodes.annotations "secure" $secure "wasSecure" $wasSecure "isOpen" $isOpen) }}
 {{- end }}
 
 {{/* The manifest's spec.nodes, if any, and the annotations by which the next upgrade decides, as JSON.
@@ -86,8 +117,8 @@
 {{- $allDefault := and (eq $current $default) (has $asked (list 0 $default)) }}
 {{- $omitted = or $allDefault (and $wasOmitted (not $changed)) }}
 {{- else if eq $asked $default }}
-{{- /* Even an empty list shows that there is a server. `helm template` has none, and must print what it is given. */}}
-{{- $omitted = not (empty (lookup "kvasir.dev/v1alpha1" "KVCluster" .namespace "")) }}
+{{- /* `helm template` must print what it is given. */}}
+{{- $omitted = .hasServer }}
 {{- else }}
 {{- $omitted = eq $asked 0 }}
 {{- end }}

@@ -1,7 +1,9 @@
 {{- if .Values.dashboard.enabled }}
-{{- /* Grafana stops updating all dashboards that share an identifier or a title. */}}
+{{- /* Grafana stops updating all dashboards that share an identifier or a title, and its sidecar stores the keys of
+       all ConfigMaps as files in one folder. */}}
 {{- $cluster := printf "%s/%s" .Release.Namespace (include "kvasir-cluster.name" .) }}
-{{- $uid := printf "\"uid\": \"kvasir-%s\"" (sha256sum $cluster | trunc 16) }}
+{{- $id := printf "kvasir-%s" (sha256sum $cluster | trunc 16) }}
+{{- $uid := printf "\"uid\": %q" $id }}
 {{- $title := printf "\"title\": \"Kvasir %s\"" $cluster }}
 apiVersion: v1
 kind: ConfigMap
@@ -18,6 +20,6 @@ metadata:
     {{- toYaml . | nindent 4 }}
   {{- end }}
 data:
-  kvasir.json: |-
+  {{ $id }}.json: |-
     {{- .Files.Get "files/dashboard.json" | replace "\"uid\": \"kvasir\"" $uid | replace "\"title\": \"Kvasir\"" $title | nindent 4 }}
 {{- end }}

@@ -17,6 +17,16 @@ spec:
       rules:
         {{- $rules := .Files.Get "files/alerts.yaml" | replace "namespace=\"default\",kvasir_dev_cluster=\"kvasir\"" $series | replace "default/kvasir" $cluster }}
         {{- (first (fromYaml $rules).groups).rules | toYaml | nindent 8 }}
+        - alert: KvasirOperatorGone
+          expr: |-
+            absent(kvasir_operator_hibernated{kvcluster={{ $cluster | quote }}})
+          for: 10m
+          labels:
+            severity: warning
+            cluster: {{ $cluster | quote }}
+          annotations:
+            summary: 'no operator of {{ $cluster }} is reporting metrics'
+            description: 'The alerts on backups and access cannot fire. Check that the operator runs, and set monitoring.podMonitor=true in its chart.'
         - alert: KvasirAccessInvalid
           expr: |-
             max(kvasir_operator_access_invalid{kvcluster={{ $cluster | quote }}}) > 0

@@ -70,7 +70,8 @@ spec:
               access:
                 description: |-
                   Require credentials: those of the cluster's KVUsers, and of an optional access file. If
-                  unset, every client can read and write.
+                  unset, a cluster that was created locked requires them too, and gets the KVUser `NAME-app`.
+                  In any other, every client can read and write.
                 properties:
                   secretName:
                     description: |-
@@ -85,7 +86,6 @@ spec:
                 default:
                   annotations: {}
                   loadBalancerSourceRanges: []
-                  redis: false
                   type: ClusterIP
                 description: The Service that clients use.
                 properties:
@@ -114,10 +114,9 @@ spec:
                     maxItems: 32
                     type: array
                   redis:
-                    default: false
                     description: |-
-                      Also serve the Redis protocol, on port 6379. Requires `spec.access`; clients send their
-                      token as the password.
+                      Also serve the Redis protocol, on port 6379. Requires access control; clients send their
+                      token as the password. Defaults to true in a cluster that was created locked.
                     type: boolean
                   type:
                     default: ClusterIP
@@ -922,8 +921,8 @@ spec:
                 type: integer
               tls:
                 description: |-
-                  TLS for client connections and mutual TLS between nodes. If unset, all connections are
-                  plaintext.
+                  TLS for client connections and mutual TLS between nodes. If unset, a cluster that was
+                  created locked requires both, and any other uses plaintext.
                 properties:
                   caOverlapSeconds:
                     description: |-
@@ -1089,14 +1088,11 @@ spec:
                           properties:
                             size:
                               description: |-
-                                Size of each volume in the rack. Increasing it expands the volumes; larger volumes are left
-                                unchanged.
+                                Size of each volume in the rack, at least 64Mi. Increasing it expands the volumes; larger
+                                volumes are left unchanged.
                               maxLength: 32
                               pattern: ^[0-9]+(\.[0-9]+)?(m|k|Ki|M|Mi|G|Gi|T|Ti|P|Pi|E|Ei)?$
                               x-kubernetes-int-or-string: true
-                              x-kubernetes-validations:
-                              - message: storage.size must be at least 64Mi
-                                rule: quantity(string(self)).compareTo(quantity('64Mi')) >= 0
                             storageClassName:
                               description: StorageClass of the rack's volumes. Immutable.
                               maxLength: 253
@@ -1145,9 +1141,9 @@ spec:
                   rule: "oldSelf.racks.all(o, self.racks.all(r, r.name != o.name || (has(r.storage) && has(r.storage.storageClassName) ? r.storage.storageClassName : '') == (has(o.storage) && has(o.storage.storageClassName) ? o.storage.storageClassName : '')))"
               unauthenticated:
                 default: false
-                description: >-
-                  Confirm that the cluster is to be open to every client. Required only to remove
-                  `access`.
+                description: |-
+                  Open the cluster to every client. Without this, a new cluster is locked, and a locked one
+                  stays so.
                 type: boolean
               updateStrategy:
                 default:
@@ -1190,8 +1186,8 @@ spec:
               rule: >-
                 self.topology.racks.all(r, r.witness != self.replication.factors.exists(f,
                 f.datacenter == r.datacenter))
-            - message: "the Redis port requires access control, or anyone who reaches it could read and write all data: set access, or set clientService.redis to false"
-              rule: "!self.clientService.redis || has(self.access)"
+            - message: "the Redis port requires access control, or anyone who reaches it could read and write all data: remove unauthenticated, or set clientService.redis to false"
+              rule: "!self.unauthenticated || !has(self.clientService.redis) || !self.clientService.redis"
             - message: "removing access would let anyone read and write all data: keep it, or confirm with unauthenticated: true"
               rule: "!has(oldSelf.access) || has(self.access) || self.unauthenticated"
             - message: "access cannot be combined with unauthenticated: true: remove one of them"
@@ -1245,7 +1241,7 @@ spec:
                 description: |-
                   The conditions `Ready` or `Hibernated`, `Available`, `Progressing`, `Degraded`,
                   `Initialized`, `Valid`, `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending`,
-                  `Stalled` and `DisruptionAllowed`.
+                  `Stalled`, `DisruptionAllowed`, `Open` and `SingleCopy`.
                 items:
                   description: >-
                     Condition contains details for one aspect of the current state of this API
@@ -1302,6 +1298,12 @@ spec:
                   a node reports it.
                 format: int32
                 type: integer
+              firstUser:
+                description: |-
+                  The KVUser that the operator has created because the spec has no `access`. It is not created
+                  again.
+                maxLength: 63
+                type: string
               loss:
                 description: >-
                   The outage for which the annotation `kvasir.dev/accept-loss` or
@@ -1317,6 +1319,12 @@ spec:
                       type: string
                     maxItems: 1024
                     type: array
+                  generation:
+                    description: >-
+                      The `metadata.generation` for which the command was printed. Another one voids
+                      it.
+                    format: int64
+                    type: integer
                   since:
                     description: >-
                       When the operator first saw it, in Unix seconds. An acceptance must repeat this
@@ -1562,11 +1570,59 @@ spec:
                   `conditions`.
                 maxLength: 32
                 type: string
+              protection:
+                description: >-
+                  How the data is protected. Each PVC has a copy of this, so that it outlasts the
+                  resource.
+                properties:
+                  access:
+                    default: false
+                    description: Whether clients need credentials.
+                    type: boolean
+                  lockedByDefault:
+                    default: false
+                    description: |-
+                      Whether the cluster was created locked, so that TLS, tokens and the Redis port are its
+                      defaults.
+                    type: boolean
+                  ownCertificates:
+                    default: false
+                    description: >-
+                      Whether it was created with `tls.secretName`. Its ports then require TLS by
+                      default.
+                    type: boolean
+                  tls:
+                    default: false
+                    description: Whether the nodes have certificates from the operator.
+                    type: boolean
+                type: object
               readyNodes:
                 default: 0
                 description: Number of pods that are ready and members of the ring.
                 format: int32
                 type: integer
+              removal:
+                description: >-
+                  The removal of copies or sites for which the annotation
+                  `kvasir.dev/remove-copies` counts.
+                properties:
+                  items:
+                    default: []
+                    description: What is removed, such as `dc1=3to1` or `dc3=witness`.
+                    items:
+                      maxLength: 128
+                      type: string
+                    maxItems: 128
+                    type: array
+                  since:
+                    description: >-
+                      When the operator first saw it, in Unix seconds. A confirmation must repeat
+                      this number.
+                    format: int64
+                    type: integer
+                required:
+                - since
+                type: object
               repair:
                 description: Record of the last full repair.
                 properties:
@@ -1668,6 +1724,13 @@ spec:
                     description: Number of partitions in the ring.
                     format: int32
                     type: integer
+                  witnesses:
+                    description: The data centers whose members are witnesses.
+                    items:
+                      maxLength: 63
+                      type: string
+                    maxItems: 64
+                    type: array
                 required:
                 - epoch
                 - hash
@@ -1845,6 +1908,10 @@ spec:
           rule: "!has(self.spec.restoreFrom) || has(oldSelf.spec.restoreFrom) || !has(oldSelf.status) || !has(oldSelf.status.clusterID)"
         - message: "restoreFrom cannot change after a successful restore: keep or remove it; to restore another backup, create a new KVCluster"
           rule: "!has(self.spec.restoreFrom) || !has(oldSelf.spec.restoreFrom) || !has(oldSelf.status) || !has(oldSelf.status.restore) || oldSelf.status.restore.phase != 'Succeeded' || self.spec.restoreFrom == oldSelf.spec.restoreFrom"
+        - message: "nodes with certificates from different CAs would reject each other: set tls.peers to Prefer first, wait until status.tls shows it, then set tls.secretName"
+          rule: >-
+            has(oldSelf.spec.tls) || !has(oldSelf.status) || !has(oldSelf.status.tls) ||
+            !has(self.spec.tls) || !has(self.spec.tls.secretName)
     served: true
     storage: true
     subresources:

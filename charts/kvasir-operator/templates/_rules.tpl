@@ -1,10 +1,13 @@
 {{/* What the operator may do to the objects of a KVCluster and its backups, in the namespaces that it looks after: the verbs that
-     observe, apply and controller use, and no more. The exception is `delete` on Secrets: the admission plugin
-     OwnerReferencesPermissionEnforcement requires it of whoever changes their owner. */}}
+     observe, apply and controller use, and no more. The exception is `delete` on Secrets and ServiceAccounts:
+     the admission plugin OwnerReferencesPermissionEnforcement requires it of whoever changes their owner. */}}
 {{- define "kvasir-operator.rules" -}}
 - apiGroups: [kvasir.dev]
-  resources: [kvclusters, kvbackups, kvbackupschedules, kvusers, kvbuckets]
+  resources: [kvclusters, kvbackups, kvbackupschedules, kvbuckets]
   verbs: [get, list, watch]
+- apiGroups: [kvasir.dev]
+  resources: [kvusers]
+  verbs: [get, list, watch, create]
 - apiGroups: [kvasir.dev]
   resources: [kvclusters/status, kvbackups/status, kvbackupschedules/status, kvusers/status, kvbuckets/status]
   verbs: [update]
@@ -18,10 +21,7 @@
   resources: [cronjobs]
   verbs: [get, list, watch, create, patch]
 - apiGroups: [""]
-  resources: [services, serviceaccounts]
-  verbs: [get, list, watch, create, patch]
-- apiGroups: [""]
-  resources: [configmaps]
+  resources: [configmaps, serviceaccounts, services]
   verbs: [get, list, watch, create, patch, delete]
 - apiGroups: [""]
   resources: [secrets]

@@ -43,6 +43,10 @@ pub struct Serve {
     /// later
     #[arg(long)]
     pub single_node: bool,
+    /// The data directory is a copy: give its cluster a new identity, the same on all nodes with
+    /// this name. It cannot be undone, and repeating it changes nothing
+    #[arg(long = "clone", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub clone_name: Option<String>,
     /// Stop when standard input is closed, so that the node exits with its parent process
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,

@@ -23,8 +23,8 @@ use serde::{Deserialize, Serialize};
 
 pub use check::OpenPorts;
 pub use load::{
-    ConfigError, FEATURE_LEVEL_VARIABLE, STOPPED_HOST_VARIABLE, UNAUTHENTICATED_VARIABLE, load,
-    parse,
+    ConfigError, FEATURE_LEVEL_VARIABLE, INSTALLATION_VARIABLE, STOPPED_HOST_VARIABLE,
+    UNAUTHENTICATED_VARIABLE, load, parse,
 };
 pub use redis::RedisConfig;
 pub use security::{AccessConfig, TlsConfig, TlsLevel};

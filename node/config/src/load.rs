@@ -20,6 +20,8 @@ const ALIASES: [(&str, &str); 2] = [
 /// Keeps the node with this `node.advertise` stopped. It names a host, because the pods of a
 /// StatefulSet share their environment.
 pub const STOPPED_HOST_VARIABLE: &str = "KVASIR_STOPPED_HOST";
+/// Names the `KVCluster` of a node. A volume that last ran under another name is a copy.
+pub const INSTALLATION_VARIABLE: &str = "KVASIR_INSTALLATION";
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {

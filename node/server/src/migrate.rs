@@ -3,12 +3,13 @@
 //! Record layouts are not among them, since a writer still picks the lowest that fits. The
 //! directories in `tests/stored` hold what each earlier version wrote.
 
-use std::io::ErrorKind;
 use std::path::Path;
 
 use kvasir_core::ring::FeatureLevel;
 use kvasir_core::usage::Counters;
-use kvasir_storage::{Disk, IoFailure, OpenError, meta};
+use kvasir_storage::{Disk, OpenError, meta};
+
+use crate::small_files::lock_store;
 
 /// Before 0.7, an observer's checkpoint was only the Merkle tree. Returns no counters, which has
 /// the keys counted again, and the tree.
@@ -42,14 +43,7 @@ pub fn shut_out_older_versions(
     if load().is_none() {
         return Ok(());
     }
-    let lock = store.join("LOCK");
-    let _held =
-        disk.create_dir(store).and_then(|()| disk.lock(&lock)).map_err(|error| {
-            match error.kind() {
-                ErrorKind::WouldBlock => OpenError::Locked(store.into()),
-                _ => IoFailure::new(&lock, "lock", &error).into(),
-            }
-        })?;
+    let _held = lock_store(disk, store)?;
     if let Some(content) = load() {
         meta::replace_versioned(disk, member, FeatureLevel::OLDEST.0.into(), &content)?;
     }

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kvasir_core::ring::FeatureLevel;
+use kvasir_storage::disk::DirLock;
 use kvasir_storage::{Disk, IoFailure, Lane, Maintenance, OpenError, Space, meta};
 use tokio::sync::oneshot;
 
@@ -26,6 +27,15 @@ pub enum SmallFileError {
     /// The job was dropped because the node is stopping.
     #[error("the node is stopping")]
     Stopping,
+}
+
+/// Takes the lock of the store in `store`, so that small files can be changed before it is opened.
+pub fn lock_store(disk: &dyn Disk, store: &Path) -> Result<Box<dyn DirLock>, OpenError> {
+    let lock = store.join("LOCK");
+    disk.create_dir(store).and_then(|()| disk.lock(&lock)).map_err(|error| match error.kind() {
+        std::io::ErrorKind::WouldBlock => OpenError::Locked(store.into()),
+        _ => IoFailure::new(&lock, "lock", &error).into(),
+    })
 }
 
 impl SmallFiles {

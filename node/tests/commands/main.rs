@@ -6,6 +6,7 @@ mod backup;
 mod closed;
 mod datacenters;
 mod dev;
+mod examples;
 mod hosts;
 mod owners;
 mod plugin;

@@ -267,3 +267,46 @@ fn status_waits_for_the_repair_of_dropped_hints() {
         kvasir repair resume; kvasir status --wait"#
     ));
 }
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn copy_of_a_cluster_leaves_its_original_alone() {
+    run_procedure(
+        "A clone",
+        r#"start 1 2 3; kvasir init --nodes 3; fill
+        cluster() { kvasir status -o json | grep clusterId; }
+        for n in 1 2 3; do
+          crash $n; cp -r data-$n copy-$n; start $n; kvasir status --wait
+        done
+        original=$(cluster)
+        copy() {
+          exec kvasir serve --set node.data_dir=copy-$1 --set node.machine=machine-$1 --set workers.count=1 \
+            --set "node.seeds=[$2]" --set http.listen=127.0.0.1:$((BASE+3+$1)) \
+            --set peer.listen=127.0.0.1:$((BASE+103+$1)) --set admin.listen=127.0.0.1:$((BASE+203+$1)) "${@:3}"
+        }
+        cp copy-1/member member
+        if (copy 1 "$seeds") 2>refusal; then exit 1; fi
+        grep -- 'already running at .* --clone NAME' refusal; cmp member copy-1/member
+        # A cloned machine still advertises the original's address.
+        if (copy 1 "" --set peer.listen=127.0.0.2:$((BASE+101)) --set node.advertise=127.0.0.1) 2>refusal; then exit 1; fi
+        grep 'already running at' refusal
+
+        # Even the original's seeds do not lead it there.
+        copy 1 "$seeds" --clone drill >log-11 2>&1 & pid[11]=$!
+        soon grep 'another cluster' log-11; crash 11
+
+        own="\"127.0.0.1:$((BASE+104))\", \"127.0.0.1:$((BASE+105))\""
+        for n in 1 2 3; do copy $n "$own" --clone drill >log-1$n 2>&1 & pid[10+n]=$!; done
+        (
+          export KVASIR_URL=127.0.0.1:$((BASE+4)) KVASIR_ADMIN_URL=127.0.0.1:$((BASE+204))
+          soon says 'ring recover --trust-volumes'
+          STEP1
+          kvasir status --wait; intact; [ "$(cluster)" != "$original" ]
+          kvasir put orders only-in-the-copy 1
+        )
+        crash 11; copy 1 "$own" --clone drill >log-11 2>&1 &
+        kvasir status --wait --admin 127.0.0.1:$((BASE+205))
+        kvasir status --wait; intact; [ "$(cluster)" = "$original" ]
+        [ -z "$(grep -h 'cloned\|clone of' log-1 log-2 log-3)" ]"#,
+    );
+}

@@ -36,10 +36,10 @@ pub struct ClientService {
     /// port on every Kubernetes node, and LoadBalancer adds an external load balancer.
     #[serde(default, rename = "type")]
     pub kind: ServiceType,
-    /// Also serve the Redis protocol, on port 6379. Requires `spec.access`; clients send their
-    /// token as the password.
-    #[serde(default)]
-    pub redis: bool,
+    /// Also serve the Redis protocol, on port 6379. Requires access control; clients send their
+    /// token as the password. Defaults to true in a cluster that was created locked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub redis: Option<bool>,
     /// Annotations of the client Service, such as load balancer settings.
     #[serde(default)]
     #[schemars(extend("maxProperties" = 32))]
@@ -54,6 +54,12 @@ pub struct ClientService {
     #[serde(default)]
     #[schemars(length(max = 32), inner(length(max = 64)))]
     pub load_balancer_source_ranges: Vec<String>,
+}
+
+impl ClientService {
+    pub fn serves_redis(&self) -> bool {
+        self.redis == Some(true)
+    }
 }
 
 /// Type of a Service.

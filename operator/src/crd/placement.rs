@@ -252,12 +252,11 @@ fn usual_weight() -> i32 {
 #[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq)]
 #[serde(rename_all = "camelCase")]
 pub struct RackStorage {
-    /// Size of each volume in the rack. Increasing it expands the volumes; larger volumes are left
-    /// unchanged.
+    /// Size of each volume in the rack, at least 64Mi. Increasing it expands the volumes; larger
+    /// volumes are left unchanged.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(schema_with = "schema::quantity")]
-    #[x_kube(validation = Rule::new("quantity(string(self)).compareTo(quantity('64Mi')) >= 0")
-        .message("storage.size must be at least 64Mi"))]
+    // `render::check` has the minimum. Before 1.34, Kubernetes finds a rule too costly here.
     pub size: Option<Quantity>,
     /// StorageClass of the rack's volumes. Immutable.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -33,7 +33,8 @@ pub struct TlsSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub peers: Option<TlsLevel>,
     /// TLS level for HTTP and Redis clients: Off (plaintext only), Prefer (plaintext or TLS) or
-    /// Require (TLS only). Defaults to Prefer.
+    /// Require (TLS only). Defaults to Require in a cluster that was created locked, and otherwise
+    /// to Prefer.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub clients: Option<TlsLevel>,
     /// DNS names and IP addresses to add to the node certificate, besides the names that Kubernetes

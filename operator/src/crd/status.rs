@@ -10,7 +10,7 @@ use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use super::{AccessState, RestoreStatus, RolloutStatus, TlsState, schema};
+use super::{AccessState, Protection, RestoreStatus, RolloutStatus, TlsState, schema};
 
 pub mod condition {
     /// All desired nodes are ready, no change is in progress, and a node may be stopped.
@@ -40,8 +40,12 @@ pub mod condition {
     pub const REVOCATION_PENDING: &str = "RevocationPending";
     /// A node may be stopped now, by the rules of `kvasir status --wait`.
     pub const DISRUPTION_ALLOWED: &str = "DisruptionAllowed";
+    /// Data can be read or written without credentials.
+    pub const OPEN: &str = "Open";
+    /// Each key has one copy, and is lost with its volume.
+    pub const SINGLE_COPY: &str = "SingleCopy";
     /// The condition types of a `KVCluster`, in the order in which the status lists them.
-    pub const ALL: [&str; 12] = [
+    pub const ALL: [&str; 14] = [
         READY,
         AVAILABLE,
         PROGRESSING,
@@ -54,6 +58,8 @@ pub mod condition {
         REVOCATION_PENDING,
         STALLED,
         DISRUPTION_ALLOWED,
+        OPEN,
+        SINGLE_COPY,
     ];
 
     /// Replaces `Ready` once a hibernated cluster has stopped, because Helm and Flux wait as long
@@ -123,6 +129,9 @@ pub struct KVClusterStatus {
     /// The outage for which the annotation `kvasir.dev/accept-loss` or `kvasir.dev/recover` counts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub loss: Option<LossStatus>,
+    /// The removal of copies or sites for which the annotation `kvasir.dev/remove-copies` counts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub removal: Option<RemovalStatus>,
     /// State of the restore requested by `spec.restoreFrom`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<RestoreStatus>,
@@ -132,13 +141,21 @@ pub struct KVClusterStatus {
     /// State of access control.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub access: Option<AccessState>,
+    /// How the data is protected. Each PVC has a copy of this, so that it outlasts the resource.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub protection: Option<Protection>,
+    /// The KVUser that the operator has created because the spec has no `access`. It is not created
+    /// again.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[schemars(length(max = 63))]
+    pub first_user: String,
     /// Namespace of the operator that manages the cluster.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     #[schemars(length(max = 63))]
     pub operator_namespace: String,
     /// The conditions `Ready` or `Hibernated`, `Available`, `Progressing`, `Degraded`,
     /// `Initialized`, `Valid`, `Paused`, `RebalancePending`, `RepairOverdue`, `RevocationPending`,
-    /// `Stalled` and `DisruptionAllowed`.
+    /// `Stalled`, `DisruptionAllowed`, `Open` and `SingleCopy`.
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     #[schemars(length(max = 16))]
     #[serde(default)]
@@ -178,6 +195,10 @@ pub struct RingStatus {
     /// Whether the cluster has had several data centers. The last one then keeps its own Service.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub multi_site: bool,
+    /// The data centers whose members are witnesses.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64), inner(length(max = 63)))]
+    pub witnesses: Vec<String>,
 }
 
 /// An outage in which replicas cannot be rebuilt without giving up writes.
@@ -191,6 +212,21 @@ pub struct LossStatus {
     #[serde(default)]
     #[schemars(length(max = 1024), inner(length(max = 36)))]
     pub down: Vec<String>,
+    /// The `metadata.generation` for which the command was printed. Another one voids it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub generation: Option<i64>,
+}
+
+/// Copies or sites that the ring has, and the spec does not.
+#[derive(KubeSchema, Serialize, Deserialize, Clone, Debug, Default, PartialEq, Eq)]
+#[serde(rename_all = "camelCase")]
+pub struct RemovalStatus {
+    /// When the operator first saw it, in Unix seconds. A confirmation must repeat this number.
+    pub since: i64,
+    /// What is removed, such as `dc1=3to1` or `dc3=witness`.
+    #[serde(default)]
+    #[schemars(length(max = 128), inner(length(max = 128)))]
+    pub items: Vec<String>,
 }
 
 /// Record of the last full repair.

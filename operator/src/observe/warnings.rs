@@ -69,7 +69,7 @@ pub async fn pod_blocked_reason(
         let pod = pods.iter().filter(is_held).find(|pod| pod.age >= STARTUP_GRACE)?;
         return Some(format!(
             "pod {0} is not ready although its node's container is: check its sidecars, readiness \
-             gates and Kubernetes node with kubectl describe pod {0}",
+             gates and Kubernetes node with kubectl describe -n {namespace} pod {0}",
             pod.name
         ));
     };
@@ -80,7 +80,7 @@ pub async fn pod_blocked_reason(
             (None, _) => latest_message(client, namespace, &pod.uid, FAILED_MOUNT).await?,
         };
     Some(format!(
-        "pod {0} does not start: {reason}; see its log and kubectl describe pod {0}",
+        "pod {0} does not start: {reason}; see its log and kubectl describe -n {namespace} pod {0}",
         pod.name
     ))
 }

@@ -227,7 +227,8 @@ fn loaded(snapshot: &Snapshot, file: Option<&GeneratedAccessFile>) -> Result<Str
     Err(match pod.status().and_then(|status| status.access.as_ref()) {
         None => format!("{name} to respond"),
         _ if pod.access_secret != names::access(&snapshot.cluster) => format!(
-            "{name} to be recreated with the generated access file: unless a rollout is running, run kubectl kvasir restart {}",
+            "{name} to be recreated with the generated access file: unless a rollout is running, run {} {}",
+            names::kubectl(&snapshot.cluster, "kvasir restart"),
             names::cluster(&snapshot.cluster)
         ),
         Some(access) if access.reload_failed => {
@@ -241,13 +242,7 @@ fn loaded(snapshot: &Snapshot, file: Option<&GeneratedAccessFile>) -> Result<Str
 pub fn state(snapshot: &Snapshot) -> AccessState {
     let file = snapshot.access.as_ref().and_then(|access| access.generated.content.as_ref());
     let reports = || snapshot.pods.values().filter_map(|pod| pod.status()?.access.as_ref());
-    // An access file can also be mounted through `podTemplate`.
-    let configured = snapshot
-        .cluster
-        .spec
-        .config
-        .get("access")
-        .is_some_and(|section| section["file"].is_string());
+    let configured = snapshot.cluster.spec.has_own_access_file();
     let unmounted =
         snapshot.access.is_none() || snapshot.pods.values().any(|pod| pod.access_secret.is_empty());
     let mode = if (unmounted && !configured) || reports().any(|node| node.file.is_none()) {

@@ -2,6 +2,7 @@
 //! stable reason and a message that gives the remedy.
 
 use crate::crd::condition;
+use crate::render::names;
 
 /// A problem that blocks a change or degrades the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, thiserror::Error)]
@@ -34,6 +35,21 @@ pub enum Blocker {
     )]
     ReplicationMismatch { found: String, wanted: String },
     #[error(
+        "the spec removes {what}. If that is a mistake, as by a rollback, restore the earlier spec. \
+         Otherwise confirm it{request}"
+    )]
+    RemovalNotConfirmed { what: String, request: String },
+    #[error(
+        "the volumes belong to a cluster with spec.{field}, and removing that would expose its \
+         data: {remedy}"
+    )]
+    WouldOpen { field: &'static str, remedy: String },
+    #[error(
+        "spec.clientService.type would let anyone outside Kubernetes read and write all data: set \
+         spec.tls and spec.access first, or confirm with spec.unauthenticated: true"
+    )]
+    WouldExpose,
+    #[error(
         "rack {rack} still has nodes in {found}, but the spec puts it in {wanted}: nodes cannot \
          move with their rack; rename the rack in the spec"
     )]
@@ -64,7 +80,13 @@ pub enum Blocker {
          spec.topology.racks to use its data, or delete the retained PVCs to start an empty cluster"
     )]
     RetainedRack { claim: String, rack: String },
-    #[error("{0} exists and belongs to another owner: remove it or choose another name")]
+    #[error(
+        "PVC {claim} was retained, but the spec has no pod for it: raise spec.nodes until rack \
+         {rack} has {nodes} to use its data, and lower it again once the cluster is ready, or delete \
+         the retained PVCs to start an empty cluster"
+    )]
+    RetainedPod { claim: String, rack: String, nodes: i32 },
+    #[error("{} exists and belongs to another owner: {}", .0, names::remedy_for_taken(.0))]
     NameTaken(String),
     /// The Secret that every pod mounts belongs to another owner.
     #[error(
@@ -167,14 +189,19 @@ pub enum Blocker {
     UnmountedVolume { node: String, pod: String, claim: String },
     #[error(
         "too few replicas are intact to rebuild the rest: bring back the volumes of {pods} if you \
-         can. Otherwise make sure that their old nodes stay off, and give up {writes}: {command}"
+         can. Otherwise make sure that their old nodes stay off, and give up {writes}{request}"
     )]
-    LossNotAccepted { pods: String, writes: String, command: String },
+    LossNotAccepted { pods: String, writes: String, request: String },
     #[error(
         "a recovery gave up the node in {pod}, which can never serve again: start it empty with \
-         kubectl delete pvc/{claim} pod/{pod}"
+         {command}"
     )]
-    GivenUp { pod: String, claim: String },
+    GivenUp { pod: String, command: String },
+    #[error(
+        "{claims} being deleted, which cannot be undone. Do not delete or stop pods, since the data \
+         goes with them: {then}. Evictions, rollouts and hibernation wait"
+    )]
+    VolumesDeleting { claims: String, then: &'static str },
     #[error("pod {pod} has taken Kubernetes node {worker} from the member in {member}: {remedy}")]
     Displaced { pod: String, member: String, worker: String, remedy: String },
     #[error("{0}")]
@@ -185,10 +212,10 @@ pub enum Blocker {
     #[error("pod {pod} takes no clients, because of its {why}; correct spec.podTemplate")]
     SidecarFailing { pod: String, why: String },
     #[error(
-        "the node in {0} is stopped with its volume mounted, for example for kubectl exec {0} -- \
+        "the node in {pod} is stopped with its volume mounted, for example for {exec} {pod} -- \
          kvasir recover --quarantine /var/lib/kvasir; remove spec.stoppedPod to start it"
     )]
-    PodStopped(String),
+    PodStopped { pod: String, exec: String },
     #[error("spec.stoppedPod names {pod}, which is not stopped yet: {why}")]
     StopWaiting { pod: String, why: String },
     /// An owner reference could not be removed.
@@ -234,11 +261,16 @@ impl Blocker {
             Self::FeatureLevelTooLow => "FeatureLevelTooLow",
             Self::ClusterNameMismatch { .. } => "ClusterNameDiffers",
             Self::ReplicationMismatch { .. } => "ReplicationDiffers",
+            Self::RemovalNotConfirmed { .. } => "RemovalNotConfirmed",
+            Self::WouldOpen { .. } => "WouldOpen",
+            Self::WouldExpose => "WouldExpose",
+            Self::VolumesDeleting { .. } => "VolumesDeleting",
             Self::RackLocationMismatch { .. } => "RackElsewhere",
             Self::SeveralClusters(_) => "SeveralClusters",
             Self::ForeignVolume { .. } => "ForeignVolume",
             Self::VolumesLost(_) => "VolumesLost",
             Self::RetainedRack { .. } => "RetainedRack",
+            Self::RetainedPod { .. } => "RetainedVolume",
             Self::NameTaken(_) | Self::SecretTaken { .. } => "NameTaken",
             Self::NotFormable(_) => "WaitingForNodes",
             Self::TooFewKubeNodes { .. } => "TooFewWorkers",
@@ -261,7 +293,7 @@ impl Blocker {
             Self::DiskFull(_) => "DiskFull",
             Self::ReplicasAtRisk(_) => "ReplicasAtRisk",
             Self::SidecarFailing { .. } => "SidecarFailing",
-            Self::PodStopped(_) => "PodStopped",
+            Self::PodStopped { .. } => "PodStopped",
             Self::StopWaiting { .. } => "StopWaits",
             Self::NotRetained(_) => "NotRetained",
             Self::OperationRejected { .. } => "OperationRefused",
@@ -284,6 +316,10 @@ impl Blocker {
             | Self::ClusterNameMismatch { .. }
             | Self::ReplicationMismatch { .. }
             | Self::RetainedRack { .. }
+            | Self::RetainedPod { .. }
+            | Self::RemovalNotConfirmed { .. }
+            | Self::WouldOpen { .. }
+            | Self::WouldExpose
             | Self::RackLocationMismatch { .. } => condition::VALID,
             Self::SeveralClusters(_)
             | Self::ForeignVolume { .. }
@@ -297,11 +333,12 @@ impl Blocker {
             | Self::UnmountedVolume { .. }
             | Self::LossNotAccepted { .. }
             | Self::GivenUp { .. }
+            | Self::VolumesDeleting { .. }
             | Self::Displaced { .. }
             | Self::DiskFull(_)
             | Self::ReplicasAtRisk(_)
             | Self::SidecarFailing { .. }
-            | Self::PodStopped(_)
+            | Self::PodStopped { .. }
             | Self::NotRetained(_)
             | Self::OperationRejected { .. }
             | Self::OperationFailed { .. }
@@ -354,6 +391,8 @@ impl Blocker {
                 | Self::ClusterNameMismatch { .. }
                 | Self::ReplicationMismatch { .. }
                 | Self::RetainedRack { .. }
+                | Self::RetainedPod { .. }
+                | Self::WouldOpen { .. }
                 | Self::SeveralClusters(_)
         )
     }

@@ -11,15 +11,12 @@ use super::blocker::Blocker;
 use super::racks::RackPlan;
 use super::step::Step;
 use super::view::ClusterView;
-use super::{access, certificates, retention, settings, volumes};
+use super::{access, certificates, protection, retention, settings, volumes};
 use crate::certificates::ObservedCertificates;
 use crate::crd::Rack;
 use crate::render::compare::{self, controller_uid, has_other_owner};
-use crate::render::{self, Budget, metadata, names};
+use crate::render::{self, Budget, PRUNABLE_KINDS, metadata, names};
 use crate::snapshot::{ObjectName, ObservedPod, Snapshot};
-
-const PRUNABLE_KINDS: [&str; 5] =
-    ["ConfigMap", "NetworkPolicy", "PodDisruptionBudget", "PodMonitor", "Certificate"];
 
 /// What the planner has decided, beyond the spec.
 #[derive(Debug, Clone, Copy)]
@@ -123,13 +120,20 @@ pub fn sync_objects(
     // A pod that mounts a missing Secret cannot start, so any restart would take a node down.
     let tls_secret_missing =
         tls_secrets.is_some_and(|tls_secrets| tls_secrets.nodes.content.is_none());
+    let account = ObjectName::new("ServiceAccount", names::cluster(&snapshot.cluster));
+    let account = snapshot
+        .objects
+        .get(&account)
+        .filter(|_| snapshot.cluster.spec.service_account_name.is_none());
     let defer_pods = foreign
+        || account.is_some_and(|live| has_other_owner(&snapshot.cluster, live))
         || access::is_missing(snapshot)
         || (tls_secret_missing && certificate_plan.steps.is_empty());
     let taken_name = tls_secrets.and_then(ObservedCertificates::foreign_secret_name);
     blockers.extend(taken_name.map(|name| Blocker::NameTaken(format!("Secret {name}"))));
     steps.extend(certificate_plan.steps);
     steps.extend(secret_metadata(snapshot, view));
+    steps.extend(protection::first_user_step(snapshot));
     let has_bad_setting = settings::blocker(snapshot).is_some();
     let all = render_objects(snapshot, wanted);
     for object in &all {
@@ -182,7 +186,7 @@ fn secret_metadata(snapshot: &Snapshot, view: &ClusterView) -> Vec<Step> {
 }
 
 /// Deletes obsolete objects that the cluster owns. A ConfigMap is kept while a pod or a template
-/// mounts it.
+/// mounts it, and a data center's Service while that has pods.
 fn prune_steps(snapshot: &Snapshot, wanted: &[Value]) -> Vec<Step> {
     let names: Vec<ObjectName> = wanted.iter().map(ObjectName::from_object).collect();
     let saved = snapshot.cluster.status.iter().filter_map(|status| status.rollout.as_ref());
@@ -198,10 +202,18 @@ fn prune_steps(snapshot: &Snapshot, wanted: &[Value]) -> Vec<Step> {
             && (snapshot.pods.values().any(|pod| pod.config_map == name.name)
                 || volumes.any(|volume| volume["configMap"]["name"] == name.name))
     };
-    let obsolete = snapshot.objects.keys().filter(|name| {
-        PRUNABLE_KINDS.contains(&name.kind.as_str()) && !names.contains(name) && !mounted(name)
+    let routes = |live: &Value| {
+        let datacenter = render::datacenter_of(&snapshot.cluster, live);
+        let has_pods = |name| snapshot.pods.values().any(|pod| pod.datacenter == name);
+        live["kind"] == "Service" && datacenter.is_none_or(has_pods)
+    };
+    let obsolete = snapshot.objects.iter().filter(|(name, live)| {
+        PRUNABLE_KINDS.contains(&name.kind.as_str())
+            && !names.contains(name)
+            && !mounted(name)
+            && !routes(live)
     });
-    obsolete.filter_map(|name| delete_step(snapshot, name)).collect()
+    obsolete.filter_map(|(name, _)| delete_step(snapshot, name)).collect()
 }
 
 /// Returns the step that deletes an object, if the cluster owns it.

@@ -6,11 +6,11 @@
 
 use super::blocker::Blocker;
 use super::bootstrap::pod_target;
-use super::step::Step;
+use super::step::{PodTarget, Step};
 use super::view::ClusterView;
 use crate::crd::NodeStatus;
 use crate::planted::{Bug, is_planted};
-use crate::render;
+use crate::render::{self, names};
 use crate::snapshot::{ObservedPod, Snapshot};
 
 /// Returns the members whose pods are pending, or are about to be recreated.
@@ -76,12 +76,12 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> Option<(Option<Step>, Bl
         snapshot.pods.get(&row.pod).is_some_and(|pod| !pod.scheduler_message.is_empty())
     };
     let (pod, member) = found.find(|(_, member)| is_refused(member))?;
-    let step = shrink(snapshot, view, pod);
+    let step = shrink(snapshot, view, &pod.rack, pod.ordinal);
     let remedy = match step {
         Some(_) => "the operator removes it".to_owned(),
         None => format!(
-            "it holds no data, so add a Kubernetes node and run kubectl delete pvc/{} pod/{}",
-            pod.volume, pod.name
+            "it holds no data, so add a Kubernetes node and run {}",
+            names::delete_volume_command(&snapshot.cluster, &pod.name)
         ),
     };
     let (pod, member, worker) = (pod.name.clone(), member.pod.clone(), pod.kube_node.clone());
@@ -100,25 +100,36 @@ pub fn make_room(snapshot: &Snapshot, view: &ClusterView) -> Option<Step> {
         !pod.kube_node.is_empty()
             && lower.any(|lower| lower.kube_node.is_empty() && !lower.scheduler_message.is_empty())
     };
-    pods().filter(|_| has_surplus).filter(is_in_the_way).find_map(|pod| shrink(snapshot, view, pod))
+    pods()
+        .filter(|_| has_surplus)
+        .filter(is_in_the_way)
+        .find_map(|pod| shrink(snapshot, view, &pod.rack, pod.ordinal))
 }
 
-/// Removes the last pod of the rack, if neither it nor any down to `pod` is needed by a member.
-fn shrink(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> Option<Step> {
-    let set = snapshot.stateful_sets.get(&pod.rack).filter(|set| set.replicas > pod.ordinal)?;
-    let is_spare = |other: &ObservedPod| {
-        holds_no_member(snapshot, view, other)
-            && snapshot.member_rows().all(|row| row.pod != other.name)
+/// Whether no member is in the pod, or needs it.
+pub fn is_spare(snapshot: &Snapshot, view: &ClusterView, pod: &ObservedPod) -> bool {
+    holds_no_member(snapshot, view, pod) && snapshot.member_rows().all(|row| row.pod != pod.name)
+}
+
+/// Removes the last pod of the rack, if neither it nor any down to `ordinal` is needed by a member.
+pub fn shrink(snapshot: &Snapshot, view: &ClusterView, rack: &str, ordinal: i32) -> Option<Step> {
+    let set = snapshot.stateful_sets.get(rack).filter(|set| set.replicas > ordinal)?;
+    let name = |at: i32| names::pod(&snapshot.cluster, rack, at);
+    let is_unneeded = |name: String| match snapshot.pods.get(&name) {
+        Some(pod) => is_spare(snapshot, view, pod),
+        None => {
+            let is_elsewhere =
+                |id: String| snapshot.last_pod_of(&id).is_some_and(|pod| pod != name);
+            view.cluster().is_some() && view.members().all(|row| is_elsewhere(row.id.to_string()))
+        }
     };
-    let in_rack = snapshot.pods.values().filter(|other| other.rack == pod.rack);
-    let mut above = in_rack.filter(|other| other.ordinal >= pod.ordinal);
-    let last = above.clone().find(|other| other.ordinal == set.replicas - 1)?;
-    let live = snapshot.live_stateful_set(&pod.rack).filter(|_| above.all(is_spare))?;
-    let object = render::unchanged_but_for(live, last.ordinal, render::live_template(live));
+    let live = snapshot.live_stateful_set(rack);
+    let live = live.filter(|_| (ordinal..set.replicas).map(name).all(is_unneeded))?;
+    let (last, pod) = (set.replicas - 1, name(set.replicas - 1));
     Some(Step::Shrink {
-        object: Box::new(object),
+        object: Box::new(render::unchanged_but_for(live, last, render::live_template(live))),
         uid: set.uid.clone(),
         resource_version: set.resource_version.clone(),
-        pod: pod_target(last),
+        pod: snapshot.pods.get(&pod).map_or_else(|| PodTarget::absent(&pod, ""), pod_target),
     })
 }

@@ -7,15 +7,18 @@ use super::desired::WantedObjects;
 use super::racks::RackPlan;
 use super::step::Step;
 use super::view::ClusterView;
-use super::{desired, is_shrinking};
+use super::{desired, doomed, is_shrinking};
 use crate::snapshot::{ObjectName, Snapshot};
 
 /// Whether the cluster should hibernate in this pass. A leave that is already removing its pod
-/// finishes first; other operations continue on resume. A paused cluster keeps its pods.
+/// finishes first; other operations continue on resume. A paused cluster keeps its pods, and so
+/// does one whose volumes are being deleted, until the last of those is given up.
 pub fn should_hibernate(snapshot: &Snapshot) -> bool {
     let journal = snapshot.cluster.status.as_ref().and_then(|status| status.operation.as_ref());
+    let runs = snapshot.stateful_sets.values().any(|set| set.replicas > 0);
+    // A StatefulSet that is being recreated has no replicas, but its pods still run.
     let keeps_pods =
-        snapshot.cluster.spec.paused && snapshot.stateful_sets.values().any(|set| set.replicas > 0);
+        (snapshot.cluster.spec.paused && runs) || doomed::recorded(snapshot).next().is_some();
     snapshot.cluster.spec.hibernated && !keeps_pods && !journal.is_some_and(is_shrinking)
 }
 

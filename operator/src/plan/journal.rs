@@ -171,8 +171,10 @@ fn rejection_blocker(
     let reason = match colocated {
         Some(pod) if operation.kind == OperationType::Replace => format!(
             "{reason}; {0} has no data yet and shares Kubernetes node {1} with a member: make another one \
-             schedulable, then run kubectl delete pvc/{2} pod/{0}",
-            pod.name, pod.kube_node, pod.volume
+             schedulable, then run {2}",
+            pod.name,
+            pod.kube_node,
+            render::names::delete_volume_command(&snapshot.cluster, &pod.name)
         ),
         _ => reason.to_owned(),
     };
@@ -202,7 +204,7 @@ fn is_still_rejected(
     let pod_wanted = racks::wants_pod(snapshot, racks, &operation.pod);
     let wanted = match operation.kind {
         OperationType::Join => pod_wanted,
-        OperationType::Leave => !pod_wanted,
+        OperationType::Leave => !pod_wanted || super::doomed::is_handover(snapshot, operation),
         OperationType::Rebalance => shape::is_wanted(snapshot, view, operation),
         _ => true,
     };

@@ -22,7 +22,7 @@ use super::membership::{has_excess_members, node_operation, with_pod};
 use super::racks::{RackPlan, rack_of, removal_candidates, wants_pod, without_one};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{displacement, moves, replace};
+use super::{displacement, doomed, moves, replace};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::snapshot::{ObservedPod, Snapshot};
 
@@ -81,6 +81,26 @@ pub fn due(
         |(plan, _)| format!("pod {} of rack {}", plan.nodes - 1, plan.rack.name),
     );
     Err(Blocker::UnidentifiedNode(description))
+}
+
+/// Returns the leave of a member whose volume is being deleted, once the other pods have joined.
+pub fn handover(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    racks: &[RackPlan],
+    pod: &ObservedPod,
+) -> Result<Operation, Blocker> {
+    let waiting = || Blocker::RackWaiting {
+        rack: pod.rack.clone(),
+        why: describe_pending_pod(snapshot, view, racks),
+    };
+    let row = view.node_id_of(pod).and_then(|id| view.member(id)).ok_or_else(waiting)?;
+    check_can_leave(snapshot, view, pod, &[row]).map_err(|blocker| match blocker {
+        Blocker::TooFewMachines { .. } => waiting(),
+        other => other,
+    })?;
+    let base = node_operation(snapshot, view, OperationType::Leave, row.id);
+    moves::adopt_or_start(view, with_pod(snapshot, pod, base))
 }
 
 /// Describes the pod that must join before the node that it replaces can leave.
@@ -205,14 +225,19 @@ pub fn advance(
     if view.check_majority().is_err() {
         return Progress::Wait;
     }
+    let is_pod_wanted = wants_pod(snapshot, racks, &operation.pod);
+    let keeps_pod = is_pod_wanted && doomed::is_handover(snapshot, operation);
     let Some(member) = view.member_by_id_str(&operation.node_id) else {
-        return verify_removed(snapshot, view, operation);
+        return match verify_removed(snapshot, view, operation) {
+            Progress::Advance(_) if keeps_pod => Progress::Finished,
+            progress => progress,
+        };
     };
     let reported = moves::reported_status(view, operation);
     let also = reported.into_iter().flat_map(|status| &status.request.also);
     let mut pods = also.filter_map(|id| view.pod_of(*id)).map(|pod| &pod.name);
-    let pod_wanted = wants_pod(snapshot, racks, &operation.pod)
-        || pods.any(|pod| wants_pod(snapshot, racks, pod));
+    let pod_wanted =
+        (is_pod_wanted && !keeps_pod) || pods.any(|pod| wants_pod(snapshot, racks, pod));
     let should_cancel = pod_wanted || replace::due(snapshot, view).is_some();
     match reported {
         Some(status) if moves::is_running(status) => {
@@ -224,7 +249,7 @@ pub fn advance(
         // The node has received data since the leave was planned, so plan a new one that moves it.
         None if operation.without_data && member.partitions > 0 => Progress::Finished,
         None => match moves::post(view, operation) {
-            Progress::Step(Step::Post { pod, request }) => {
+            Progress::Step(Step::Post { pod, request }) if !keeps_pod => {
                 let also = following_leavers(snapshot, view, racks, operation);
                 Progress::Step(Step::Post { pod, request: OperationRequest { also, ..request } })
             }

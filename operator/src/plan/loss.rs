@@ -2,7 +2,8 @@
 //! writes may be lost. The operator never decides that.
 //!
 //! The annotation `kvasir.dev/accept-loss` names the members to give up, and the outage for which
-//! it counts (`status.loss`). One that is left behind therefore covers no later writes.
+//! it counts (`status.loss`). One that is left behind therefore covers no later writes, and no other
+//! spec.
 
 use std::collections::BTreeSet;
 
@@ -12,10 +13,11 @@ use kvasir_core::id::NodeId;
 
 use super::blocker::Blocker;
 use super::bootstrap::pod_target;
-use super::moves;
 use super::step::Step;
 use super::view::ClusterView;
+use super::{confirmation, moves};
 use crate::crd::LossStatus;
+use crate::planted::{Bug, is_planted};
 use crate::render::names;
 use crate::snapshot::Snapshot;
 
@@ -29,7 +31,7 @@ pub struct LossPlan {
 }
 
 pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> LossPlan {
-    let old = snapshot.cluster.status.as_ref().and_then(|status| status.loss.clone());
+    let old = outage(snapshot).cloned();
     let Some(status) = view.newest() else {
         return LossPlan { record: old, ..LossPlan::default() };
     };
@@ -42,11 +44,11 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> LossPlan {
         return LossPlan { record, ..LossPlan::default() };
     };
     let at_stake = all_losses(status);
-    let mut record = record.unwrap_or(LossStatus { since: snapshot.now.as_second(), down: vec![] });
+    let mut record = record.unwrap_or_else(|| new_outage(snapshot));
     let down = view.members().filter(|row| at_stake.nodes.contains(&row.id));
     let down = down.filter(|row| !row.liveness.is_up()).map(|row| row.id.to_string());
     record.down = BTreeSet::from_iter(down.chain(record.down)).into_iter().collect();
-    let accepted = accepted(snapshot, names::ACCEPT_LOSS, &record);
+    let accepted = confirmation::confirmed(snapshot, names::ACCEPT_LOSS, record.since);
     if !loss.nodes.iter().all(|id| accepted.contains(&*short_id(*id))) {
         let blocker = Some(advise(snapshot, &at_stake, &record));
         return LossPlan { record: Some(record), blocker, ..LossPlan::default() };
@@ -74,23 +76,17 @@ fn all_losses(status: &Status) -> Loss {
     all
 }
 
-/// Reads an annotation of the form `SINCE:ID,ID`.
-pub fn accepted<'a>(snapshot: &'a Snapshot, name: &str, record: &LossStatus) -> BTreeSet<&'a str> {
-    let annotations = snapshot.cluster.metadata.annotations.as_ref();
-    let parts = annotations.and_then(|all| all.get(name)?.split_once(':'));
-    let ids = parts.filter(|(since, _)| since.parse() == Ok(record.since)).map(|(_, ids)| ids);
-    ids.into_iter().flat_map(|ids| ids.split(',')).map(str::trim).collect()
+/// Returns the outage of the last status, unless the spec has changed since.
+pub fn outage(snapshot: &Snapshot) -> Option<&LossStatus> {
+    let record = snapshot.cluster.status.as_ref()?.loss.as_ref()?;
+    let is_current = record.generation == snapshot.cluster.metadata.generation;
+    (is_current || is_planted(Bug::KeepConfirmations)).then_some(record)
 }
 
-/// Returns the command that sets such an annotation.
-pub fn command(snapshot: &Snapshot, name: &str, record: &LossStatus, items: &[String]) -> String {
-    format!(
-        "kubectl annotate -n {} kvc/{} --overwrite {name}={}:{}",
-        snapshot.cluster.metadata.namespace.as_deref().unwrap_or("default"),
-        names::cluster(&snapshot.cluster),
-        record.since,
-        items.join(",")
-    )
+pub fn new_outage(snapshot: &Snapshot) -> LossStatus {
+    let previous = snapshot.cluster.status.as_ref().and_then(|status| status.loss.as_ref());
+    let since = confirmation::new_number(snapshot, previous.map(|previous| previous.since));
+    LossStatus { since, down: Vec::new(), generation: snapshot.cluster.metadata.generation }
 }
 
 /// Names members by their pods, if all are known.
@@ -107,6 +103,6 @@ fn advise(snapshot: &Snapshot, loss: &Loss, record: &LossStatus) -> Blocker {
     Blocker::LossNotAccepted {
         pods: describe(snapshot, &loss.nodes),
         writes: lost_writes(loss),
-        command: command(snapshot, names::ACCEPT_LOSS, record, &ids),
+        request: confirmation::request(snapshot, names::ACCEPT_LOSS, record.since, &ids),
     }
 }

@@ -12,7 +12,7 @@ use super::blocker::Blocker;
 use super::journal::Progress;
 use super::racks::{RackPlan, total_nodes, wants_pod};
 use super::view::ClusterView;
-use super::{displacement, leave, moves, rebalance, replace, shape};
+use super::{displacement, doomed, leave, moves, rebalance, replace, shape};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::snapshot::{ObservedPod, Snapshot};
 
@@ -36,6 +36,9 @@ pub fn due(
     }
     if let Some(join) = next_join(snapshot, view, racks) {
         return moves::adopt_or_start(view, join).map(Some);
+    }
+    if let Some(pod) = doomed::next_to_leave(snapshot, view) {
+        return leave::handover(snapshot, view, racks, pod).map(Some);
     }
     if let Some(change) = shape::due(snapshot, view)? {
         return Ok(Some(change));
@@ -170,6 +173,7 @@ fn may_join(
         view.has_member(other) || snapshot.member_rows().any(|row| row.pod == other.name)
     };
     wants_pod(snapshot, racks, &pod.name)
+        && !snapshot.holds_doomed_volume(pod)
         && lower.all(has_member)
         && !runs_ahead(view, racks, pod)
         && displacement::displaced_by(snapshot, view, pod).is_none()

@@ -11,6 +11,7 @@
 //! - Nothing is concluded from a missing response or object.
 //! - Every step that removes something identifies it by UID.
 //! - A pod is deleted only while a node may stop ([`stopping`]), or if its node serves nothing.
+//!   If its volume is being deleted, only `doomed` deletes it.
 //! - What protects data is planned in every state: paused, hibernated or invalid.
 
 pub mod access;
@@ -20,8 +21,10 @@ pub mod bootstrap;
 pub mod bucket;
 pub mod certificates;
 mod conditions;
+mod confirmation;
 pub mod desired;
 mod displacement;
+mod doomed;
 mod endpoints;
 pub mod hibernate;
 pub mod journal;
@@ -34,9 +37,12 @@ pub mod moves;
 mod node_rows;
 mod pod_health;
 mod problems;
+mod protection;
+mod quota;
 pub mod racks;
 pub mod rebalance;
 mod recovery;
+mod removal;
 pub mod repair;
 pub mod replace;
 pub mod restore;
@@ -64,7 +70,7 @@ use kvasir_core::id::NodeId;
 pub use blocker::Blocker;
 pub use step::{Plan, PodTarget, Step};
 
-use crate::crd::{Operation, OperationStep, OperationType, RolloutStatus};
+use crate::crd::{KVClusterStatus, Operation, OperationStep, OperationType, RolloutStatus};
 use crate::planted::{Bug, is_planted};
 use crate::render::{Budget, check};
 use crate::snapshot::Snapshot;
@@ -86,13 +92,20 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
     let mut blockers: Vec<Blocker> = conflict.into_iter().collect();
     blockers.extend(view.is_too_old(snapshot).then_some(Blocker::FeatureLevelTooLow));
     blockers.extend(validate_spec(snapshot, &view));
+    let (removal, refusal) = removal::plan(snapshot, &view);
+    blockers.extend(refusal);
     let mode = Mode::of(snapshot, &blockers);
     let hibernating = hibernate::should_hibernate(snapshot);
     let mut steps = retention::retain_steps(snapshot, &view);
     steps.retain(|_| mode == Mode::Running || !is_planted(Bug::RetainOnlyWhileRunning));
     blockers.extend(retention::blocker(snapshot, &steps));
-    let loss = recovery::plan(snapshot, &view).unwrap_or_else(|| loss::plan(snapshot, &view));
+    let loss = match mode {
+        // A command that is printed now would take effect only later, in another state.
+        Mode::Frozen if !is_planted(Bug::KeepConfirmations) => loss::LossPlan::default(),
+        _ => recovery::plan(snapshot, &view).unwrap_or_else(|| loss::plan(snapshot, &view)),
+    };
     blockers.extend(loss.blocker.filter(|_| !hibernating));
+    blockers.extend(doomed::blocker(snapshot, &view));
     blockers.extend(access::blocker(snapshot));
     let mut pass = Pass::new(snapshot, &view, mode);
     let (changes, rollout) = pass.changes();
@@ -125,19 +138,29 @@ pub fn plan(snapshot: &Snapshot) -> Plan {
         restore: restore_status,
         rollout,
         loss: loss.record,
+        removal,
         recovery: loss.advice,
         changing,
     };
     let status = status::status(snapshot, &inputs);
+    let requeue = requeue(snapshot, &inputs, &status, &steps);
+    Plan { steps, status, requeue }
+}
+
+fn requeue(
+    snapshot: &Snapshot,
+    inputs: &StatusInputs,
+    status: &KVClusterStatus,
+    steps: &[Step],
+) -> Duration {
     let is_idle = ["Running", "Hibernated"].contains(&status.phase.as_str());
     // A routine obstacle leaves the cluster ready, but blocks drains until a pass sees it gone.
     let is_propagating = inputs.obstacle.as_ref().is_some_and(Obstacle::is_routine)
         || certificates::plan(snapshot).is_busy()
         || access::is_propagating(snapshot);
-    let has_steps = !steps.is_empty();
-    let busy =
-        is_propagating || has_steps || (status.operation.is_some() && !hibernating) || !is_idle;
-    Plan { steps, status, requeue: if busy { BUSY_REQUEUE } else { IDLE_REQUEUE } }
+    let has_operation = status.operation.is_some() && !hibernate::should_hibernate(snapshot);
+    let busy = is_propagating || !steps.is_empty() || has_operation || !is_idle;
+    if busy { BUSY_REQUEUE } else { IDLE_REQUEUE }
 }
 
 /// How much the operator may change.
@@ -212,7 +235,7 @@ impl<'a> Pass<'a> {
             racks: &racks,
             templates: &templates,
             budget: self.budget,
-            client_datacenter: endpoints::only_datacenter(snapshot),
+            client_datacenter: endpoints::only_datacenter(snapshot, view),
         };
         let (mut steps, conflicts) = match self.mode {
             Mode::Running => desired::sync_objects(snapshot, view, wanted),
@@ -248,6 +271,7 @@ impl<'a> Pass<'a> {
             Mode::Hibernating | Mode::Frozen => return steps,
             _ => shrink
                 .flatten()
+                .or_else(|| quota::step(snapshot, view, &self.racks))
                 .or(templates.pod_to_restore().map(|pod| rollout::removal(snapshot, view, pod))),
         };
         if self.mode == Mode::Running {
@@ -265,12 +289,17 @@ impl<'a> Pass<'a> {
             steps.extend(stopped_pod::forget_name(snapshot));
             removal = removal.or(stopped_pod::plan(snapshot, None).0);
         }
+        let is_harmless = |step: &Step| !doomed::is_destroyed_by(snapshot, view, step);
+        steps.retain(is_harmless);
+        let operation = self.journal.operation.as_ref();
+        let removal =
+            removal.filter(is_harmless).or_else(|| doomed::step(snapshot, view, operation));
         // One pod at a time. What brings a member back comes before the operation's own step.
         if let Some(removal) = removal {
-            steps.retain(|step| !step.removes_pod());
+            steps.retain(|step| step.removed_pod().is_none());
             steps.insert(0, removal);
         }
-        steps.extend(lost_kube_nodes::step(snapshot, view, self.journal.operation.as_ref()));
+        steps.extend(lost_kube_nodes::step(snapshot, view, operation));
         steps
     }
 }
@@ -363,6 +392,7 @@ fn validate_spec(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
     blockers.extend(racks::location_conflicts(snapshot, view));
     blockers.extend(racks::unreachable_volumes(snapshot));
     blockers.extend(retention::mismatches(snapshot, view));
+    blockers.extend(protection::blocker(snapshot));
     blockers.extend(settings::blocker(snapshot));
     blockers
 }

@@ -56,7 +56,10 @@ fn pod_problems(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
                 let secret = names::token_secret(&snapshot.cluster);
                 blockers.push(Blocker::Unauthorized { pod: name, secret, why: why.clone() });
             }
-            (ObservedNode::Stopped, _) => blockers.push(Blocker::PodStopped(name)),
+            (ObservedNode::Stopped, _) => {
+                let exec = names::kubectl(&snapshot.cluster, "exec");
+                blockers.push(Blocker::PodStopped { pod: name, exec });
+            }
             (_, Some(why)) if pod.running && !pod.deleting => {
                 blockers.push(Blocker::SidecarFailing { pod: name, why: why.clone() });
             }
@@ -65,9 +68,10 @@ fn pod_problems(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
     }
     let given_up =
         view.own.iter().filter(|(id, _)| view.is_given_up(**id)).map(|(_, node)| node.pod);
-    blockers.extend(
-        given_up.map(|pod| Blocker::GivenUp { pod: pod.name.clone(), claim: pod.volume.clone() }),
-    );
+    blockers.extend(given_up.map(|pod| Blocker::GivenUp {
+        pod: pod.name.clone(),
+        command: names::delete_volume_command(&snapshot.cluster, &pod.name),
+    }));
     blockers.extend(view.foreign.iter().map(|(pod, found)| Blocker::ForeignVolume {
         pod: pod.name.clone(),
         claim: pod.volume.clone(),

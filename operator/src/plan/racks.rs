@@ -60,6 +60,7 @@ fn with_wanted_counts(snapshot: &Snapshot, mut racks: Vec<RackPlan>) -> Vec<Rack
     for plan in racks.iter_mut().filter(|plan| !plan.retired) {
         plan.wanted = wanted.get(&plan.rack.name).copied().unwrap_or(0);
     }
+    super::doomed::add_spare(snapshot, &mut racks);
     racks
 }
 
@@ -163,19 +164,27 @@ pub fn location_conflicts(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocke
     found.collect()
 }
 
-/// Blocks a new cluster if retained volumes exist but none is in a rack of the spec, because the
-/// pods would ignore that data and form an empty cluster. One matching volume suffices, since it
+/// Blocks a new cluster if retained volumes exist but the spec has a pod for none of them, because
+/// the pods would ignore that data and form an empty cluster. One matching volume suffices, since it
 /// holds the member list from which the other racks are reconstructed.
 pub fn unreachable_volumes(snapshot: &Snapshot) -> Option<Blocker> {
-    let racks = render::racks::from_spec(&snapshot.cluster.spec);
-    let mut retained = snapshot.volumes.values().filter(|volume| !volume.deleting);
-    let first = retained
-        .clone()
-        .next()
-        .filter(|_| snapshot.stateful_sets.is_empty() && !is_initialized(snapshot))?;
-    let is_found = retained.any(|volume| racks.iter().any(|rack| rack.name == volume.rack));
-    (!is_found)
-        .then(|| Blocker::RetainedRack { claim: first.name.clone(), rack: first.rack.clone() })
+    if !snapshot.stateful_sets.is_empty() || is_initialized(snapshot) {
+        return None;
+    }
+    let counts = render::racks::spread(&snapshot.cluster.spec, &BTreeMap::new());
+    let kept = snapshot.volumes.values().filter(|volume| !volume.deleting);
+    let (used, others): (Vec<_>, Vec<_>) =
+        kept.partition(|volume| volume.annotation(render::names::CLUSTER_ID).is_some());
+    let retained = if used.is_empty() { others } else { used };
+    if retained.iter().any(|volume| Some(&volume.ordinal) < counts.get(&volume.rack)) {
+        return None;
+    }
+    let first = retained.iter().min_by_key(|it| (!counts.contains_key(&it.rack), it.ordinal))?;
+    let (claim, rack) = (first.name.clone(), first.rack.clone());
+    Some(match counts.contains_key(&rack) {
+        true => Blocker::RetainedPod { claim, rack, nodes: first.ordinal + 1 },
+        false => Blocker::RetainedRack { claim, rack },
+    })
 }
 
 /// Whether the spec wants this pod, given its rack and ordinal.

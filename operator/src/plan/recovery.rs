@@ -11,10 +11,11 @@ use kvasir_admin_api::{RecoverRequest, Status};
 
 use super::bootstrap::pod_target;
 use super::loss::{self, LossPlan};
-use super::shape;
 use super::step::Step;
 use super::view::ClusterView;
+use super::{confirmation, shape};
 use crate::crd::LossStatus;
+use crate::planted::{Bug, is_planted};
 use crate::render::names;
 use crate::snapshot::Snapshot;
 
@@ -27,21 +28,37 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> Option<LossPlan> {
         return Some(LossPlan::default());
     }
     let down = BTreeSet::from_iter(request.lost.iter().map(ToString::to_string));
-    let old = snapshot.cluster.status.as_ref().and_then(|status| status.loss.as_ref());
-    let old = old.filter(|old| old.down.iter().all(|id| down.contains(id)));
-    let since = old.map_or(snapshot.now.as_second(), |old| old.since);
-    let record = LossStatus { since, down: down.into_iter().collect() };
+    let old = loss::outage(snapshot).filter(|old| old.down.iter().all(|id| down.contains(id)));
+    if let Some(claim) = unmounted_claim(snapshot, &down) {
+        let advice = Some(format!(
+            "PVC {claim}, which no pod mounts, may hold a member that is down: let its pod start, \
+             or delete the PVC if its data is lost"
+        ));
+        return Some(LossPlan { record: old.cloned(), advice, ..LossPlan::default() });
+    }
+    let outage = old.cloned().unwrap_or_else(|| loss::new_outage(snapshot));
+    let record = LossStatus { down: down.into_iter().collect(), ..outage };
 
     let mut items = Vec::from_iter(request.lost.iter().copied().map(short_id));
     items.extend(request.accept_loss.then(|| "accept-loss".to_owned()));
     items.extend(request.trust_volumes.then(|| "trust-volumes".to_owned()));
-    let accepted = loss::accepted(snapshot, names::RECOVER, &record);
+    let accepted = confirmation::confirmed(snapshot, names::RECOVER, record.since);
     let is_accepted = !accepted.is_empty() && items.iter().all(|item| accepted.contains(&**item));
     let pod = view.pod_of(status.answered_by).filter(|_| is_accepted);
     let step = pod.map(|pod| Step::Recover { pod: pod_target(pod), request: request.clone() });
-    let command = loss::command(snapshot, names::RECOVER, &record, &items);
-    let advice = Some(format!("{}: {command}", explain(snapshot, status, request)));
+    let command = confirmation::request(snapshot, names::RECOVER, record.since, &items);
+    let advice = Some(format!("{}{command}", explain(snapshot, status, request)));
     Some(LossPlan { record: Some(record), step, blocker: None, advice })
+}
+
+/// Returns a PVC that may hold one of the `down` members, and has had no chance to start it.
+fn unmounted_claim<'a>(snapshot: &'a Snapshot, down: &BTreeSet<String>) -> Option<&'a str> {
+    let found = snapshot.volumes.values().find(|volume| {
+        !volume.deleting
+            && volume.annotation(names::NODE_ID).map_or(!down.is_empty(), |id| down.contains(id))
+            && snapshot.pods.values().all(|pod| pod.volume != volume.name)
+    });
+    found.map(|volume| &*volume.name).filter(|_| !is_planted(Bug::KeepConfirmations))
 }
 
 /// A data center that is down cannot hand over its writes, so removing it takes a recovery even if

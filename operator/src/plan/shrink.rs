@@ -49,12 +49,7 @@ pub fn advance_shrink(snapshot: &Snapshot, view: &ClusterView, operation: &Opera
     }
     let Some(live) = snapshot.live_stateful_set(&rack) else { return Progress::Wait };
     let object = render::unchanged_but_for(live, ordinal, render::live_template(live));
-    let deleted_pod = PodTarget {
-        name: operation.pod.clone(),
-        uid: operation.pod_uid.clone(),
-        ip: String::new(),
-        encrypted: false,
-    };
+    let deleted_pod = PodTarget::absent(&operation.pod, &operation.pod_uid);
     Progress::Step(Step::Shrink {
         object: Box::new(object),
         uid: set.uid.clone(),

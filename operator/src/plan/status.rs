@@ -7,6 +7,7 @@ use k8s_openapi::jiff::SignedDuration;
 use kvasir_admin_api::{Verdict, text};
 
 use super::blocker::Blocker;
+use super::bootstrap::recorded_factors;
 use super::desired::is_up_to_date;
 use super::node_rows::node_rows;
 use super::settings::version_numbers;
@@ -14,12 +15,12 @@ use super::step::Step;
 use super::stopping::{self, Obstacle};
 use super::view::{ClusterView, is_initialized};
 use super::{
-    access, certificates, conditions, endpoints, hibernate, moves, rebalance, repair, retention,
-    volumes,
+    access, certificates, conditions, endpoints, hibernate, moves, protection, rebalance, removal,
+    repair, retention, volumes,
 };
 use crate::crd::{
-    KVClusterStatus, LossStatus, Operation, OperationStep, OperationType, RestoreStatus,
-    RingStatus, RolloutStatus, RunPhase, condition,
+    KVClusterStatus, LossStatus, Operation, OperationStep, OperationType, RemovalStatus,
+    RestoreStatus, RingStatus, RolloutStatus, RunPhase, condition,
 };
 use crate::render::{names, racks};
 use crate::snapshot::{ObservedNode, ObservedPod, Snapshot, StepFailure};
@@ -35,6 +36,7 @@ pub struct StatusInputs<'a> {
     pub restore: Option<RestoreStatus>,
     pub rollout: Option<RolloutStatus>,
     pub loss: Option<LossStatus>,
+    pub removal: Option<RemovalStatus>,
     /// The way out of a lost majority.
     pub recovery: Option<String>,
     /// The result of [`is_changing`].
@@ -84,6 +86,9 @@ pub fn status(snapshot: &Snapshot, inputs: &StatusInputs) -> KVClusterStatus {
         repair: repair::next_record(snapshot, view, inputs.operation.as_ref()),
         rollout: inputs.rollout.clone(),
         loss: inputs.loss.clone(),
+        removal: inputs.removal.clone(),
+        protection: Some(protection::record(snapshot)),
+        first_user: protection::first_user(snapshot),
         restore: inputs.restore.clone(),
         tls: certificates::tls_status(snapshot),
         access: Some(access::state(snapshot)),
@@ -131,6 +136,7 @@ fn ring_status(
         factors: text::factors(&cluster.replication),
         adopted: retention::is_adopted(snapshot, view),
         multi_site: cluster.replication.len() > 1 || old.as_ref().is_some_and(|old| old.multi_site),
+        witnesses: removal::witnesses(snapshot, view),
         partitions: count(newest.partitions.total),
         balanced: match ended.is_some_and(leaves_balanced) {
             true => rebalance::layout_hash(view),
@@ -169,6 +175,8 @@ struct ClusterConditions {
     revocation_pending: ConditionValue,
     stalled: ConditionValue,
     disruption_allowed: ConditionValue,
+    open: ConditionValue,
+    single_copy: ConditionValue,
     ready: ConditionValue,
 }
 
@@ -180,7 +188,7 @@ impl ClusterConditions {
         };
         let degraded =
             match rejected_operation(inputs).or(find_blocker(inputs, condition::DEGRADED)) {
-                Some(blocker) => yes(blocker.reason(), with_recovery(inputs, blocker.to_string())),
+                Some(blocker) => yes(blocker.reason(), describe_fault(snapshot, inputs, blocker)),
                 None => no("AsExpected", "no problems detected"),
             };
         let mut planned = Self {
@@ -215,6 +223,8 @@ impl ClusterConditions {
                 Some(obstacle) => no(obstacle.reason, &obstacle.message),
                 None => yes("AllCaughtUp", stopping::describe_allowed(inputs.view)),
             },
+            open: open(snapshot, status),
+            single_copy: single_copy(snapshot, inputs.view),
             ready: no("Unknown", ""),
         };
         planned.ready = planned.ready_condition(snapshot, inputs, status);
@@ -317,6 +327,8 @@ impl ClusterConditions {
             condition::REVOCATION_PENDING => &self.revocation_pending,
             condition::STALLED => &self.stalled,
             condition::DISRUPTION_ALLOWED => &self.disruption_allowed,
+            condition::OPEN => &self.open,
+            condition::SINGLE_COPY => &self.single_copy,
             _ => &self.rebalance_pending,
         }
     }
@@ -330,6 +342,39 @@ fn find_blocker<'a>(inputs: &'a StatusInputs, kind: &str) -> Option<&'a Blocker>
 /// progresses until an administrator acts on it.
 fn rejected_operation<'a>(inputs: &'a StatusInputs) -> Option<&'a Blocker> {
     inputs.blockers.iter().find(|blocker| matches!(blocker, Blocker::OperationRejected { .. }))
+}
+
+/// Describes the most urgent fault. A full disk is named too, since its member cannot vote on the
+/// change that would end that fault.
+fn describe_fault(snapshot: &Snapshot, inputs: &StatusInputs, blocker: &Blocker) -> String {
+    let disk = stopping::full_disk(snapshot, inputs.view);
+    with_recovery(
+        inputs,
+        match disk.filter(|_| !matches!(blocker, Blocker::DiskFull(_))) {
+            Some(disk) => format!("{disk}. Besides, {blocker}"),
+            None => blocker.to_string(),
+        },
+    )
+}
+
+fn open(snapshot: &Snapshot, status: &KVClusterStatus) -> ConditionValue {
+    let mode = status.access.as_ref().map(|access| access.mode).unwrap_or_default();
+    match protection::why_open(snapshot, mode) {
+        Some((reason, message)) => yes(reason, message),
+        None => no("Locked", "all data requires credentials"),
+    }
+}
+
+fn single_copy(snapshot: &Snapshot, view: &ClusterView) -> ConditionValue {
+    let reported = view.cluster().map(|cluster| cluster.replication.clone());
+    match reported.unwrap_or_else(|| recorded_factors(&snapshot.cluster)).values().sum::<u32>() {
+        1 => yes(
+            "OneCopy",
+            "each key has one copy: it is unavailable while its node restarts, and lost with its \
+             volume; raise spec.replication.factors, and spec.nodes with it",
+        ),
+        copies => no("Replicated", format!("each key has {copies} copies")),
+    }
 }
 
 fn with_recovery(inputs: &StatusInputs, message: String) -> String {
@@ -380,10 +425,9 @@ fn progressing(
     status: &KVClusterStatus,
 ) -> ConditionValue {
     // Append any pod that cannot start to the message, since that is often the real cause.
-    let pod_blocker = inputs
-        .blockers
-        .iter()
-        .find(|blocker| matches!(blocker, Blocker::Unschedulable { .. } | Blocker::PodBlocked(_)));
+    let is_of_pod =
+        |it: &Blocker| matches!(it, Blocker::Unschedulable { .. } | Blocker::PodBlocked(_));
+    let pod_blocker = inputs.blockers.iter().find(|blocker| is_of_pod(blocker));
     let with_pod_blocker = |message: String| match pod_blocker {
         Some(pod_blocker) => format!("{message}; {pod_blocker}"),
         None => message,
@@ -416,12 +460,11 @@ fn progressing(
         Some(blocker) if blocker.needs_spec_change() => (blocked, None),
         _ => (None, blocked),
     };
-    if let Some(blocker) = waiting {
-        return match blocker {
-            Blocker::Unschedulable { .. } | Blocker::PodBlocked(_) => {
-                yes(blocker.reason(), blocker.to_string())
-            }
-            _ => yes(blocker.reason(), with_pod_blocker(blocker.to_string())),
+    // A failure, such as with the ServiceAccount, is why no pod has come.
+    if let Some(blocker) = waiting.filter(|_| status.nodes > 0 || snapshot.failures.is_empty()) {
+        return match is_of_pod(blocker) {
+            true => yes(blocker.reason(), blocker.to_string()),
+            false => yes(blocker.reason(), with_pod_blocker(blocker.to_string())),
         };
     }
     if let Some((_, reason, message)) = restoring(status).filter(|value| value.1 == RESTORING) {

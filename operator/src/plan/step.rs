@@ -34,6 +34,8 @@ pub enum Step {
     Apply(Box<Value>),
     /// Create this Secret with a random admin token, unless it already exists.
     CreateToken(Box<Value>),
+    /// Create the cluster's first KVUser.
+    CreateUser(Box<Value>),
     /// Create a CA for the nodes' certificates, and store it in `secret`.
     CreateAuthority {
         secret: Box<Value>,
@@ -113,6 +115,8 @@ pub enum Step {
     DeleteUnreadyPod(PodTarget),
     /// Likewise, for a pod that is ready, but from which no peer hears.
     DeleteIsolatedPod(PodTarget),
+    /// Likewise, for a pod that holds no member, or whose member is rebuilt on a new volume.
+    DiscardPod(PodTarget),
     /// Apply a StatefulSet with fewer replicas, provided that it is unchanged since the snapshot
     /// and its highest pod is still `pod` or already deleted.
     Shrink {
@@ -172,6 +176,13 @@ pub struct PodTarget {
     pub encrypted: bool,
 }
 
+impl PodTarget {
+    /// Returns a pod that does not exist, with the UID that it had, if any.
+    pub fn absent(name: &str, uid: &str) -> Self {
+        Self { name: name.to_owned(), uid: uid.to_owned(), ip: String::new(), encrypted: false }
+    }
+}
+
 impl Step {
     pub fn describe(&self) -> String {
         let name = |object: &Value| {
@@ -180,7 +191,9 @@ impl Step {
         };
         match self {
             Self::Apply(object) => format!("apply {}", name(object)),
-            Self::CreateToken(object) => format!("create {}", name(object)),
+            Self::CreateToken(object) | Self::CreateUser(object) => {
+                format!("create {}", name(object))
+            }
             Self::CreateAuthority { secret, .. } => format!("create a CA in {}", name(secret)),
             Self::SetMetadata { object, .. } => {
                 format!("update the metadata of {} {}", object.kind, object.name)
@@ -211,7 +224,10 @@ impl Step {
             Self::AdoptPods(object) => format!("create {}", name(object)),
             Self::StayReady(pod) => format!("keep pod {} ready", pod.name),
             Self::Evict(pod) => format!("evict pod {}", pod.name),
-            Self::DeletePod(pod) | Self::DeleteUnreadyPod(pod) | Self::DeleteIsolatedPod(pod) => {
+            Self::DeletePod(pod)
+            | Self::DeleteUnreadyPod(pod)
+            | Self::DeleteIsolatedPod(pod)
+            | Self::DiscardPod(pod) => {
                 format!("delete pod {}", pod.name)
             }
             Self::Shrink { object, pod, .. } => {
@@ -232,6 +248,7 @@ impl Step {
         match self {
             Self::Apply(_) => "apply",
             Self::CreateToken(_) => "create_token",
+            Self::CreateUser(_) => "create_user",
             Self::CreateAuthority { .. } => "make_authority",
             Self::WriteCertificates { .. } => "write_certificates",
             Self::WriteAccess { .. } => "write_access",
@@ -254,9 +271,10 @@ impl Step {
             Self::AdoptPods(_) => "adopt_pods",
             Self::StayReady(_) => "stay_ready",
             Self::Evict(_) => "evict",
-            Self::DeletePod(_) | Self::DeleteUnreadyPod(_) | Self::DeleteIsolatedPod(_) => {
-                "delete_pod"
-            }
+            Self::DeletePod(_)
+            | Self::DeleteUnreadyPod(_)
+            | Self::DeleteIsolatedPod(_)
+            | Self::DiscardPod(_) => "delete_pod",
             Self::Shrink { .. } => "shrink",
             Self::Stop { .. } => "stop",
             Self::GrowVolume { .. } => "grow_volume",
@@ -271,6 +289,7 @@ impl Step {
             self,
             Self::Apply(_)
                 | Self::CreateToken(_)
+                | Self::CreateUser(_)
                 | Self::CreateAuthority { .. }
                 | Self::WriteCertificates { .. }
                 | Self::WriteAccess { .. }
@@ -310,15 +329,20 @@ impl Step {
         self.creates_pods() || matches!(self, Self::OrphanPods { .. } | Self::RevertTemplate { .. })
     }
 
-    pub fn removes_pod(&self) -> bool {
-        matches!(
-            self,
-            Self::Evict(_)
-                | Self::DeletePod(_)
-                | Self::DeleteUnreadyPod(_)
-                | Self::DeleteIsolatedPod(_)
-                | Self::Shrink { .. }
-        )
+    pub fn removed_pod(&self) -> Option<&PodTarget> {
+        match self {
+            Self::Evict(pod)
+            | Self::DeletePod(pod)
+            | Self::DeleteUnreadyPod(pod)
+            | Self::DeleteIsolatedPod(pod)
+            | Self::DiscardPod(pod)
+            | Self::Shrink { pod, .. } => Some(pod),
+            _ => None,
+        }
+    }
+
+    pub fn is_account(&self) -> bool {
+        matches!(self, Self::Apply(object) if object["kind"] == "ServiceAccount")
     }
 
     pub fn is_repair_request(&self) -> bool {

@@ -42,7 +42,8 @@ pub fn plan(snapshot: &Snapshot, obstacle: Option<&Obstacle>) -> (Option<Step>, 
     }
     match obstacle {
         Some(Obstacle { message, .. }) => waiting(format!(
-            "{message}; to stop it anyway, which can cost a quorum, run kubectl delete pod {name}"
+            "{message}; to stop it anyway, which can cost a quorum, run {} pod {name}",
+            names::kubectl(&snapshot.cluster, "delete")
         )),
         None => (Some(Step::Evict(pod_target(pod))).filter(|_| is_named(snapshot, pod)), None),
     }

@@ -10,7 +10,7 @@ use kvasir_core::id::NodeId;
 
 use super::blocker::Blocker;
 use super::view::ClusterView;
-use super::{displacement, volumes};
+use super::{displacement, doomed, quota, volumes};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::planted::{Bug, is_planted};
 use crate::render::{Budget, check};
@@ -44,6 +44,18 @@ pub fn obstacle(
     view: &ClusterView,
     target: Option<&ObservedPod>,
 ) -> Option<Obstacle> {
+    obstacle_among_members(snapshot, view, target).or_else(|| {
+        let claim = &doomed::members(snapshot, view).next()?.volume;
+        Some(because("VolumeDeleting", format!("PVC {claim} is being deleted")))
+    })
+}
+
+/// Like [`obstacle`], but takes volumes that are being deleted for sound ones.
+pub fn obstacle_among_members(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    target: Option<&ObservedPod>,
+) -> Option<Obstacle> {
     if view.cluster().is_none() {
         return Some(because(MEMBER_DOWN, "no node of the cluster responds".to_owned()));
     }
@@ -57,7 +69,7 @@ pub fn obstacle(
     let reported = members().filter_map(|(_, response)| response.status.stop_obstacle());
     let reported = reported.chain(StopObstacle::from_repairs(&repairs, WRITE_IN_FLIGHT_MAX));
     let reported = reported.chain((!view.is_settled()).then_some(StopObstacle::Spreading));
-    if let Some(obstacle) = reported.min().map(|reported| explain(view, &reported))
+    if let Some(obstacle) = reported.min().map(|reported| explain(snapshot, view, &reported))
         && !(obstacle.reason == DISK_FULL && is_planted(Bug::IgnoreFullDisks))
     {
         return Some(obstacle);
@@ -70,7 +82,12 @@ pub fn obstacle(
     });
     let unknown = unknown.map(|(pod, what)| because(CATCHING_UP, format!("{} {what}", pod.name)));
     let pending = || pending_pod(snapshot).filter(|_| !is_planted(Bug::AllowDisplacement));
-    unknown.or_else(pending).or_else(|| miscount(snapshot, view))
+    let missing = || {
+        let pod = quota::missing_pod(snapshot)?;
+        let message = format!("pod {pod} is missing, and could take the quota of one that stops");
+        Some(because("PodMissing", message))
+    };
+    unknown.or_else(pending).or_else(|| miscount(snapshot, view)).or_else(missing)
 }
 
 /// Describes a member that does not respond, or is about to stop.
@@ -85,18 +102,24 @@ fn absence(snapshot: &Snapshot, view: &ClusterView, member: &NodeStatus) -> Opti
     }
 }
 
-fn explain(view: &ClusterView, reported: &StopObstacle) -> Obstacle {
-    let full = view.members().filter(|row| row.disk_full).find_map(|row| view.pod_of(row.id));
-    let reason = match (reported, full) {
+/// Describes a member's full disk.
+pub fn full_disk(snapshot: &Snapshot, view: &ClusterView) -> Option<String> {
+    let pod = view.members().filter(|row| row.disk_full).find_map(|row| view.pod_of(row.id))?;
+    let mut failures = snapshot.failures.iter();
+    let remedy = match failures.any(|failure| failure.reason == "VolumeNotGrown") {
+        true => "the volumes cannot be expanded, so raise spec.nodes, or delete data",
+        false => "raise spec.storage.size or spec.nodes, or delete data",
+    };
+    Some(format!(
+        "the disk of {} is full, so new writes have one replica fewer: {remedy}",
+        pod.name
+    ))
+}
+
+fn explain(snapshot: &Snapshot, view: &ClusterView, reported: &StopObstacle) -> Obstacle {
+    let reason = match (reported, full_disk(snapshot, view)) {
         (StopObstacle::NotUp(_), _) => MEMBER_DOWN,
-        (StopObstacle::Unsafe { .. }, Some(pod)) => {
-            let message = format!(
-                "the disk of {} is full, so new writes have one replica fewer: raise \
-                 spec.storage.size or spec.nodes, or delete data",
-                pod.name
-            );
-            return because(DISK_FULL, message);
-        }
+        (StopObstacle::Unsafe { .. }, Some(message)) => return because(DISK_FULL, message),
         (StopObstacle::Unsafe { .. } | StopObstacle::HandoffFailed { .. }, _)
         | (StopObstacle::Unrepairable { .. }, _) => AT_RISK,
         (StopObstacle::Moving(_), _) => MOVING,
@@ -203,11 +226,14 @@ pub fn budget(
     operation: Option<&Operation>,
 ) -> Budget {
     let limit = snapshot.cluster.spec.disruption_budget.max_unavailable.unsigned_abs() as usize;
+    if doomed::members(snapshot, view).next().is_some() {
+        return Budget { protects_unready: true, guards_volumes: true, ..Budget::default() };
+    }
     if obstacle.is_none_or(|it| it.reason == MEMBER_DOWN && is_planted(Bug::BudgetTrustsReadiness))
     {
         // Pending pods serve nothing, but Kubernetes counts them as unavailable.
         let max_unavailable = limit + obstacle.map_or(unscheduled(snapshot).count(), |_| 0);
-        return Budget { max_unavailable, protects_unready: false, is_miscounted: false };
+        return Budget { max_unavailable, ..Budget::default() };
     }
     let mut unready = snapshot.pods.values().filter(|pod| pod.ready_for.is_none());
     let is_counted = limit > 1 && unready.clone().next().is_some();
@@ -223,5 +249,6 @@ pub fn budget(
         max_unavailable: limit.saturating_sub(usize::from(!is_counted)),
         protects_unready: unready.any(holds_quorum),
         is_miscounted: miscount(snapshot, view).is_some(),
+        guards_volumes: false,
     }
 }

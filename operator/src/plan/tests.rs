@@ -251,6 +251,8 @@ impl Scenario {
         let volumes = (0..count).map(volume).map(|volume| (volume.name.clone(), volume));
         let pods = (0..count).map(|number| self.pod(number)).map(|pod| (pod.name.clone(), pod));
         let snapshot = Snapshot {
+            protection: Default::default(),
+            has_default_access: false,
             access: None,
             pod_refusal: None,
             pod_blocked_reason: None,

@@ -37,13 +37,13 @@ pub fn blocker(snapshot: &Snapshot) -> Option<Blocker> {
 /// Returns the remedy for an unschedulable pod. Anti-affinity is tested first: the scheduler checks
 /// it last, so if it is mentioned, it is the only obstacle on at least one Kubernetes node.
 fn remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
+    let delete = names::delete_volume_command(&snapshot.cluster, &pod.name);
     if pod.scheduler_message.contains("anti-affinity") {
         let remedy = anti_affinity_remedy(snapshot);
         return match has_spare_volume(snapshot, pod) {
             true => format!(
                 "{remedy}; no current member has run on its volume, so if that is tied to an \
-                 occupied one, run kubectl delete pvc/{} pod/{}",
-                pod.volume, pod.name
+                 occupied one, run {delete}"
             ),
             false => remedy,
         };
@@ -52,14 +52,13 @@ fn remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
         return volume_remedy(snapshot, pod);
     }
     if pod.scheduler_message.contains("ersistent") {
-        let claim = &pod.volume;
+        let (claim, describe) = (&pod.volume, names::kubectl(&snapshot.cluster, "describe"));
         return match is_oversized(snapshot, pod) {
             true => format!(
                 "its PVC is unbound and larger than the spec: to request the current size, run \
-                 kubectl delete pvc/{claim} pod/{}",
-                pod.name
+                 {delete}"
             ),
-            false => format!("its volume is not available: see kubectl describe pvc {claim}"),
+            false => format!("its volume is not available: see {describe} pvc {claim}"),
         };
     }
     "no Kubernetes node satisfies its requests, nodeSelector and tolerations".to_owned()
@@ -139,7 +138,8 @@ fn volume_remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
         return format!(
             "its volume is on Kubernetes node {kube_node}, which is unavailable or which the new \
              template excludes: bring that back or revert the spec; or, to rebuild the node \
-             elsewhere, keep the pod and run kubectl delete pvc {}",
+             elsewhere, keep the pod and run {} pvc {}",
+            names::kubectl(&snapshot.cluster, "delete"),
             pod.volume
         );
     }

@@ -309,7 +309,10 @@ fn check_buckets_ready(snapshot: &UserSnapshot, cluster: &KVCluster) -> Result<(
     match pending.map(ResourceExt::name_any) {
         Some(name) => Err((
             "WaitingForBucket",
-            format!("KVBucket {name} is not ready: see kubectl get kvbk {name} -o wide"),
+            format!(
+                "KVBucket {name} is not ready: see {} kvbk {name} -o wide",
+                render::names::kubectl(cluster, "get")
+            ),
         )),
         None => Ok(()),
     }

@@ -4,6 +4,7 @@ use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 use serde_json::json;
 
 use super::blocker::Blocker;
+use super::protection;
 use super::step::Step;
 use super::view::ClusterView;
 use crate::crd::Rack;
@@ -14,7 +15,7 @@ use crate::snapshot::{ObjectName, Snapshot};
 pub fn sync_pvcs(snapshot: &Snapshot, view: &ClusterView) -> Vec<Step> {
     let spec = &snapshot.cluster.spec;
     let racks = render::racks::from_spec(spec);
-    let mut steps = Vec::new();
+    let (mut steps, protection) = (Vec::new(), json!(protection::record(snapshot)).to_string());
     for volume in snapshot.volumes.values().filter(|volume| !volume.deleting) {
         let (name, uid) = (volume.name.clone(), volume.uid.clone());
         // If the PVC's rack was removed from the spec, the PVC keeps its size.
@@ -31,6 +32,10 @@ pub fn sync_pvcs(snapshot: &Snapshot, view: &ClusterView) -> Vec<Step> {
             steps.push(Step::GrowVolume { name, uid, size });
         }
         let mut wanted = render::volume_metadata(&snapshot.cluster);
+        // A PVC that was restored from a snapshot may lack these.
+        wanted["metadata"]["labels"][names::CLUSTER] = json!(names::cluster(&snapshot.cluster));
+        wanted["metadata"]["labels"][names::RACK] = json!(volume.rack);
+        wanted["metadata"]["annotations"][names::PROTECTION] = json!(protection);
         // Record what the volume holds, for when no pod mounts it any more.
         let mut nodes = view.own.iter().chain(&view.blank);
         let node =

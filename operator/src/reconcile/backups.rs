@@ -33,7 +33,7 @@ impl Operator {
             }
             return Ok(None);
         }
-        let cluster = self.read::<KVCluster>(namespace, &backup.spec.cluster).await?;
+        let cluster = self.read_cluster(namespace, &backup.spec.cluster).await?;
         if self.is_managed_elsewhere(cluster.as_ref()) {
             return Ok(Some(IDLE_REQUEUE));
         }
@@ -83,7 +83,7 @@ impl Operator {
         };
         let client = &self.apply_context.client;
         let cluster_name = schedule.spec.cluster.clone();
-        let cluster = self.read::<KVCluster>(namespace, &cluster_name).await?;
+        let cluster = self.read_cluster(namespace, &cluster_name).await?;
         if self.is_managed_elsewhere(cluster.as_ref()) {
             self.metrics.forget_schedule(namespace, name);
             return Ok(Some(IDLE_REQUEUE));

@@ -25,7 +25,7 @@ impl Operator {
         duplicate: Option<&str>,
     ) -> Result<Option<Duration>, ReconcileError> {
         let Some(resource) = self.read::<KVBucket>(namespace, name).await? else { return Ok(None) };
-        let cluster = self.read::<KVCluster>(namespace, &resource.spec.cluster).await?;
+        let cluster = self.read_cluster(namespace, &resource.spec.cluster).await?;
         if self.is_managed_elsewhere(cluster.as_ref()) {
             return Ok(Some(IDLE_REQUEUE));
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Operator, ReconcileError};
 use crate::apply::ApplyError;
-use crate::crd::{KVCluster, KVUser};
+use crate::crd::KVUser;
 use crate::events;
 use crate::observe::{access, secrets};
 use crate::plan::user::{self, UserSnapshot};
@@ -20,7 +20,7 @@ impl Operator {
     ) -> Result<Option<Duration>, ReconcileError> {
         let Some(user) = self.read::<KVUser>(namespace, name).await? else { return Ok(None) };
         let client = &self.apply_context.client;
-        let cluster = self.read::<KVCluster>(namespace, &user.spec.cluster).await?;
+        let cluster = self.read_cluster(namespace, &user.spec.cluster).await?;
         if self.is_managed_elsewhere(cluster.as_ref()) {
             return Ok(Some(user::IDLE_REQUEUE));
         }

@@ -24,12 +24,15 @@ pub struct Budget {
     /// Whether there may be ready pods that no StatefulSet expects, so that even a
     /// `max_unavailable` of 0 would allow evictions.
     pub is_miscounted: bool,
+    /// Whether a volume is being deleted, so that an eviction would destroy it.
+    pub guards_volumes: bool,
 }
 
-/// Renders the PodDisruptionBudget. A single-node cluster gets none, because it would block a drain
-/// forever. Invalid labels are skipped, so that they cannot keep the budget from closing.
+/// Renders the PodDisruptionBudget. A single-node cluster usually gets none, because it would block
+/// a drain forever. Invalid labels are skipped, so that they cannot keep the budget from closing.
 pub fn disruption_budget(cluster: &KVCluster, budget: Budget) -> Option<Value> {
-    if cluster.spec.nodes < 2 || !cluster.spec.disruption_budget.enabled {
+    if (cluster.spec.nodes < 2 && !budget.guards_volumes) || !cluster.spec.disruption_budget.enabled
+    {
         return None;
     }
     let mut object =
@@ -40,7 +43,7 @@ pub fn disruption_budget(cluster: &KVCluster, budget: Budget) -> Option<Value> {
         "unhealthyPodEvictionPolicy": policy,
         "selector": {"matchLabels": names::selector(cluster)},
     });
-    match budget.is_miscounted {
+    match budget.is_miscounted || budget.guards_volumes {
         true => object["spec"]["minAvailable"] = json!(i32::MAX),
         false => object["spec"]["maxUnavailable"] = json!(budget.max_unavailable),
     }

@@ -5,9 +5,10 @@ use kvasir_certificates::CertificateSubject;
 use kvasir_core::quorum::LevelError;
 use serde_json::Value;
 
+use super::compare::parse_quantity;
 use super::metadata::is_reserved;
 use super::{jobs, names, racks};
-use crate::crd::KVClusterSpec;
+use crate::crd::{KVClusterSpec, Rack};
 
 /// Why a spec is invalid. The message gives the remedy.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -17,6 +18,13 @@ pub enum SpecError {
          {factor}: raise spec.nodes or give it more racks"
     )]
     TooFewNodes { datacenter: String, nodes: i32, factor: i32 },
+    #[error("the storage.size of rack {0} must be at least {VOLUME_MIN}")]
+    SmallVolume(String),
+    #[error(
+        "the Redis port requires access control, or anyone who reaches it could read and write all \
+         data: set spec.access, or set spec.clientService.redis to false"
+    )]
+    OpenRedisPort,
     #[error("spec.replication.{field}: {why}")]
     BadLevel { field: &'static str, why: LevelError },
     #[error("spec.config.{0} must be a section of settings: see `kvasir config example`")]
@@ -47,6 +55,8 @@ impl SpecError {
     pub fn reason(&self) -> &'static str {
         match self {
             Self::TooFewNodes { .. } => "TooFewNodes",
+            Self::SmallVolume(_) => "SmallVolume",
+            Self::OpenRedisPort => "OpenRedisPort",
             Self::BadLevel { .. } => "BadLevel",
             Self::NotASection(_) => "BadConfig",
             Self::ReservedSetting(_) => "ReservedSetting",
@@ -58,6 +68,8 @@ impl SpecError {
         }
     }
 }
+
+const VOLUME_MIN: &str = "64Mi";
 
 /// Settings that the operator passes in the container's environment.
 const RESERVED_SETTINGS: [(&str, &[&str]); 5] = [
@@ -107,6 +119,9 @@ const RESERVED_VOLUMES: [&str; 5] = [names::DATA, "config", "admin", names::TLS,
 /// Returns all errors in a spec that the API server has accepted.
 pub fn check(spec: &KVClusterSpec) -> Vec<SpecError> {
     let mut errors = check_node_counts(spec);
+    errors.extend(check_volume_sizes(spec));
+    let has_open_redis = spec.client_service.serves_redis() && spec.access.is_none();
+    errors.extend(has_open_redis.then_some(SpecError::OpenRedisPort));
     let replication = &spec.replication;
     for (field, level) in
         [("readQuorum", replication.read_level()), ("writeQuorum", replication.write_level())]
@@ -139,6 +154,17 @@ pub fn check(spec: &KVClusterSpec) -> Vec<SpecError> {
         }
     }
     errors
+}
+
+fn check_volume_sizes(spec: &KVClusterSpec) -> impl Iterator<Item = SpecError> {
+    let is_small = |rack: &&Rack| {
+        parse_quantity(&racks::volume_size(spec, rack).0) < parse_quantity(VOLUME_MIN)
+    };
+    spec.topology
+        .racks
+        .iter()
+        .filter(is_small)
+        .map(|rack| SpecError::SmallVolume(rack.name.clone()))
 }
 
 fn check_job_template(path: &str, value: &Value, errors: &mut Vec<SpecError>) {
@@ -218,7 +244,7 @@ fn check_settings(spec: &KVClusterSpec, errors: &mut Vec<SpecError>) {
         let reserved = match section.as_str() {
             "tls" if spec.tls.is_some() => &["dir"][..],
             "access" if spec.access.is_some() => &["file", "unauthenticated"],
-            "redis" if spec.client_service.redis => &["listen"],
+            "redis" if spec.client_service.serves_redis() => &["listen"],
             _ => reserved.map_or(&[][..], |(_, keys)| keys),
         };
         for key in reserved {

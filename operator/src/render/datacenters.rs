@@ -21,6 +21,12 @@ pub fn service_names(cluster: &KVCluster) -> Vec<(&str, String)> {
     datacenters.map(|datacenter| (datacenter, name(datacenter))).collect()
 }
 
+/// Returns the data center of a Service that `services` has rendered.
+pub fn datacenter_of<'a>(cluster: &KVCluster, service: &'a Value) -> Option<&'a str> {
+    let is_main = service["metadata"]["name"] == names::cluster(cluster);
+    service["spec"]["selector"][names::DATACENTER].as_str().filter(|_| !is_main)
+}
+
 /// They are reachable only inside Kubernetes, whatever the type of the main client Service.
 pub fn services(cluster: &KVCluster) -> Vec<Value> {
     let main = network::client_service(cluster, None);

@@ -37,7 +37,7 @@ pub fn inputs(spec: &KVClusterSpec, rack: &Rack) -> String {
             None => json!("kept"),
         };
     }
-    if spec.client_service.redis {
+    if spec.client_service.serves_redis() {
         fields["redis"] = json!(true);
     }
     if let Some(access) = &spec.access {

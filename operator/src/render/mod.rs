@@ -29,6 +29,7 @@ use serde_json::{Value, json};
 
 pub use auxiliary::Budget;
 pub use certificates::{CA_FILE, certificate_names};
+pub use datacenters::datacenter_of;
 pub use hash::inputs;
 pub use workload::{bare_stateful_set, live_template, peer_address, unchanged_but_for};
 
@@ -147,6 +148,10 @@ pub const KINDS: [(&str, &str); 10] = [
     ("v1", "PersistentVolumeClaim"),
 ];
 
+/// The kinds whose objects are deleted once they are obsolete.
+pub const PRUNABLE_KINDS: [&str; 6] =
+    ["ConfigMap", "Service", "NetworkPolicy", "PodDisruptionBudget", "PodMonitor", "Certificate"];
+
 /// Whether the kind comes from a third-party CRD.
 pub fn is_custom_kind(kind: &str) -> bool {
     ["PodMonitor", "Certificate"].contains(&kind)
@@ -164,7 +169,7 @@ fn bare_object(cluster: &KVCluster, api_version: &str, kind: &str, name: &str) -
         "kind": kind,
         "metadata": {
             "name": name,
-            "namespace": cluster.metadata.namespace.as_deref().unwrap_or("default"),
+            "namespace": names::namespace(cluster),
             "labels": names::labels(cluster),
             "ownerReferences": [owner_reference(cluster)],
         },

@@ -34,6 +34,12 @@ pub const RENDERED: &str = "kvasir.dev/rendered";
 /// Annotations of a PVC: the cluster and the node whose data it holds.
 pub const CLUSTER_ID: &str = "kvasir.dev/cluster-id";
 pub const NODE_ID: &str = "kvasir.dev/node-id";
+/// Annotation of a PVC: `status.protection` as JSON.
+pub const PROTECTION: &str = "kvasir.dev/protection";
+/// Annotation of a `KVCluster` with which an administrator confirms that locked data is opened.
+pub const OPEN: &str = "kvasir.dev/open";
+/// Annotation of a `KVCluster` with which an administrator confirms the removal of copies or sites.
+pub const REMOVE_COPIES: &str = "kvasir.dev/remove-copies";
 /// Annotation of a `KVCluster` with which an administrator gives up the replicas of some members.
 pub const ACCEPT_LOSS: &str = "kvasir.dev/accept-loss";
 /// Annotation of a `KVCluster` with which an administrator recovers it from a lost majority.
@@ -63,6 +69,26 @@ pub const DATA: &str = "data";
 /// The name of the `KVCluster`. Its client Service, PodDisruptionBudget and NetworkPolicy share it.
 pub fn cluster(cluster: &KVCluster) -> &str {
     cluster.metadata.name.as_deref().unwrap_or_default()
+}
+
+pub fn namespace(cluster: &KVCluster) -> &str {
+    cluster.metadata.namespace.as_deref().unwrap_or("default")
+}
+
+/// The start of a command that a condition prints. In another namespace, the same names may belong
+/// to another cluster.
+pub fn kubectl(cluster: &KVCluster, verb: &str) -> String {
+    format!("kubectl {verb} -n {}", namespace(cluster))
+}
+
+/// The command that starts a pod on an empty volume.
+pub fn delete_volume_command(cluster: &KVCluster, pod: &str) -> String {
+    format!("{} pvc/{} pod/{pod}", kubectl(cluster, "delete"), volume(pod))
+}
+
+/// The KVUser, and its connection Secret, that a cluster without `spec.access` gets.
+pub fn first_user(owner: &KVCluster) -> String {
+    format!("{}-app", cluster(owner))
 }
 
 pub fn stateful_set(owner: &KVCluster, rack: &str) -> String {
@@ -113,7 +139,7 @@ pub fn user_tokens(user: &KVUser) -> String {
 
 /// The DNS name of the client Service.
 pub fn service_host(owner: &KVCluster) -> String {
-    format!("{}.{}.svc", cluster(owner), owner.metadata.namespace.as_deref().unwrap_or("default"))
+    format!("{}.{}.svc", cluster(owner), namespace(owner))
 }
 
 pub fn url(owner: &KVCluster) -> String {
@@ -122,11 +148,7 @@ pub fn url(owner: &KVCluster) -> String {
 }
 
 pub fn pod_host(owner: &KVCluster, pod: &str) -> String {
-    format!(
-        "{pod}.{}.{}.svc",
-        peers(owner),
-        owner.metadata.namespace.as_deref().unwrap_or("default")
-    )
+    format!("{pod}.{}.{}.svc", peers(owner), namespace(owner))
 }
 
 /// The Job that restores a backup into the cluster.
@@ -182,4 +204,16 @@ pub fn selector(owner: &KVCluster) -> Value {
 /// The pod selector as a string, for `status.selector`.
 pub fn selector_text(owner: &KVCluster) -> String {
     format!("{CLUSTER}={}", cluster(owner))
+}
+
+/// Says what to do if an object, given as its kind and name, belongs to another owner.
+pub fn remedy_for_taken(object: &str) -> &'static str {
+    match object.split(' ').next() {
+        Some("ServiceAccount") => {
+            "no pods are added or changed until you remove it, or name an account in \
+             spec.serviceAccountName"
+        }
+        Some("KVUser") => "remove it, or set spec.access to {} and create your own users",
+        _ => "remove it or choose another name",
+    }
 }

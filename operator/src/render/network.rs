@@ -47,7 +47,7 @@ pub fn client_service(cluster: &KVCluster, datacenter: Option<&str>) -> Value {
     if let Some(datacenter) = datacenter {
         service["spec"]["selector"][names::DATACENTER] = json!(datacenter);
     }
-    if settings.redis {
+    if settings.serves_redis() {
         let port = json!({"name": "redis", "port": names::REDIS, "targetPort": "redis", "protocol": "TCP"});
         service["spec"]["ports"].as_array_mut().into_iter().for_each(|all| all.push(port.clone()));
     }
@@ -89,7 +89,7 @@ pub fn policy(cluster: &KVCluster, env: &OperatorEnv) -> Option<Value> {
         return None;
     }
     let port = |port: u16| json!([{"port": port, "protocol": "TCP"}]);
-    let clients = match cluster.spec.client_service.redis {
+    let clients = match cluster.spec.client_service.serves_redis() {
         true => json!([port(names::HTTP)[0], port(names::REDIS)[0]]),
         false => port(names::HTTP),
     };

@@ -30,7 +30,7 @@ fn rendered(cluster: &KVCluster, live: &BTreeMap<ObjectName, Value>) -> Vec<Valu
         cluster,
         racks: &racks,
         templates: &BTreeMap::new(),
-        budget: Budget { max_unavailable: 1, protects_unready: false, is_miscounted: false },
+        budget: Budget { max_unavailable: 1, ..Budget::default() },
         live,
         authorities: None,
         env: &env,
@@ -107,8 +107,9 @@ fn environment_settings_are_reserved_in_config() {
     let env = &set["spec"]["template"]["spec"]["containers"][0]["env"];
     for variable in env.as_array().unwrap() {
         let name = variable["name"].as_str().unwrap();
-        // These configure the CLI and keep the node stopped. They are not settings.
-        let is_setting = |rest: &&str| !["TOKEN_FILE", "STOPPED_HOST"].contains(rest);
+        // These configure the CLI, keep the node stopped, and tell a copy. They are not settings.
+        let is_setting =
+            |rest: &&str| !["TOKEN_FILE", "STOPPED_HOST", "INSTALLATION"].contains(rest);
         let Some(setting) = name.strip_prefix("KVASIR_").filter(is_setting) else {
             continue;
         };

@@ -15,6 +15,18 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b
 /// Key of the token in the connection Secret.
 pub const TOKEN: &str = "KVASIR_TOKEN";
 
+/// The user of a cluster whose spec has no `access`. It is deleted with the cluster.
+pub fn first(cluster: &KVCluster) -> Value {
+    let name = names::first_user(cluster);
+    let mut user = super::object(cluster, "kvasir.dev/v1alpha1", "KVUser", &name);
+    user["spec"] = json!({
+        "cluster": names::cluster(cluster),
+        "secretName": name,
+        "grants": [{"bucket": "*", "may": ["read", "write"]}],
+    });
+    user
+}
+
 /// An empty Secret that is deleted with its user.
 pub fn secret(cluster: &KVCluster, user: &KVUser, name: &str) -> Value {
     let mut secret = match name == names::connection(user) {
@@ -44,7 +56,7 @@ pub fn connection(cluster: &KVCluster, user: &KVUser, token: &str, ca: Option<&s
         (TOKEN, token.to_owned()),
         ("KVASIR_TOKEN_FILE", format!("{MOUNT_PATH}/{TOKEN}")),
     ];
-    if cluster.spec.client_service.redis {
+    if cluster.spec.client_service.serves_redis() {
         let scheme = if cluster.serves_tls() { "rediss" } else { "redis" };
         let host = names::service_host(cluster);
         let token = utf8_percent_encode(token, RESERVED);

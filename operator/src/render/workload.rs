@@ -26,8 +26,7 @@ pub fn peer_address(cluster: &KVCluster, pod: &str) -> String {
 }
 
 fn peers_domain(cluster: &KVCluster) -> String {
-    let namespace = cluster.metadata.namespace.as_deref().unwrap_or("default");
-    format!("{}.{namespace}.svc", names::peers(cluster))
+    format!("{}.{}.svc", names::peers(cluster), names::namespace(cluster))
 }
 
 /// Renders the StatefulSet of a rack. If a `live` one exists, its claim template is kept, because
@@ -254,7 +253,7 @@ fn container(cluster: &KVCluster, rack: &Rack) -> Value {
         json!({"name": "peer", "containerPort": names::PEER, "protocol": "TCP"}),
         json!({"name": "admin", "containerPort": names::ADMIN, "protocol": "TCP"}),
     ];
-    if spec.client_service.redis {
+    if spec.client_service.serves_redis() {
         ports.push(json!({"name": "redis", "containerPort": names::REDIS, "protocol": "TCP"}));
     }
     if rack.witness {
@@ -294,6 +293,7 @@ fn environment(cluster: &KVCluster, rack: &Rack) -> Value {
         (cluster.spec.termination_grace_period_seconds - SHUTDOWN_MARGIN_SECONDS).max(1);
     let drain_delay = DRAIN_DELAY_SECONDS.min(shutdown_time / 3);
     let grace = shutdown_time - drain_delay;
+    let installation = format!("{}/{}", names::namespace(cluster), names::cluster(cluster));
     let mut all = json!([
         field("POD_NAME", "metadata.name"),
         field("KVASIR_NODE__MACHINE", "spec.nodeName"),
@@ -309,13 +309,14 @@ fn environment(cluster: &KVCluster, rack: &Rack) -> Value {
         env_var("KVASIR_PEER__LISTEN", any_address(names::PEER)),
         env_var("KVASIR_ADMIN__LISTEN", any_address(names::ADMIN)),
         env_var("KVASIR_ADMIN__TOKEN_FILE", format!("{ADMIN_DIR}/{}", names::TOKEN)),
+        env_var(kvasir_config::INSTALLATION_VARIABLE, installation),
         {"name": kvasir_config::STOPPED_HOST_VARIABLE, "valueFrom": {"configMapKeyRef": {
             "name": names::stopped(cluster), "key": names::STOPPED_HOST, "optional": true,
         }}},
     ]);
     let weight =
         (rack.weight != USUAL_WEIGHT).then(|| env_var(racks::WEIGHT, rack.weight.to_string()));
-    let redis = cluster.spec.client_service.redis;
+    let redis = cluster.spec.client_service.serves_redis();
     let redis = redis.then(|| env_var("KVASIR_REDIS__LISTEN", any_address(names::REDIS)));
     let level = cluster.spec.feature_level_max;
     let level = level.map(|max| env_var(kvasir_config::FEATURE_LEVEL_VARIABLE, max.to_string()));

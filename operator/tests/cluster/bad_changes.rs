@@ -260,7 +260,10 @@ async fn volume_size_that_cannot_be_provisioned_can_be_taken_back() {
     with_size("1Gi");
     converge(&bench).await;
     let message = bench.message("Progressing");
-    assert!(message.contains("kubectl delete pvc/data-demo-new-0 pod/demo-new-0"), "{message}");
+    assert!(
+        message.contains("kubectl delete -n default pvc/data-demo-new-0 pod/demo-new-0"),
+        "{message}"
+    );
     bench.lose_volume("demo-new-0");
     converge(&bench).await;
     assert_healthy(&bench, 4);
@@ -368,7 +371,7 @@ async fn nodes_on_local_disks_move_to_another_pool() {
         for pod in bench.names("pods").iter().rev() {
             converge(&bench).await;
             let (claim, advice) = (format!("data-{pod}"), bench.message("Progressing"));
-            assert!(advice.contains(&format!("kubectl delete pvc {claim}")), "{advice}");
+            assert!(advice.contains(&format!("kubectl delete -n default pvc {claim}")), "{advice}");
             match is_drained {
                 true => bench.lose_volume(pod),
                 false => bench.delete("persistentvolumeclaims", &claim),

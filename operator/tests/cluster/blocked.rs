@@ -42,7 +42,7 @@ async fn replacement_on_shared_kube_node_reports_a_working_remedy() {
     assert_eq!(bench.condition("Degraded"), status_and_reason("True", "OperationRefused"));
     let message = bench.message("Ready");
     assert!(
-        message.ends_with("kubectl delete pvc/data-demo-default-2 pod/demo-default-2"),
+        message.ends_with("kubectl delete -n default pvc/data-demo-default-2 pod/demo-default-2"),
         "{message}"
     );
     bench.cordon(&["w2"], false);

@@ -91,6 +91,8 @@ async fn witness_is_added_and_removed_without_moving_data() {
     assert!(!ports.contains("http"), "the client Service must not find a port: {ports}");
     bench.edit(|spec| set_layout(spec, false));
     converge(&bench).await;
+    bench.annotate(&bench.printed_annotation("Valid").expect("a confirmation is asked for"));
+    converge(&bench).await;
     assert_ready(&bench, 6);
     assert_eq!(document(&bench).table, table);
 }

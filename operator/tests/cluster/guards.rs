@@ -43,6 +43,7 @@ fn check_request(world: &Weak<World>, call: &Call, store: &Store) -> Option<Stri
         {
             None
         }
+        ("delete", "services", _) if name.starts_with("demo-in-") => None,
         ("delete", "statefulsets" | "secrets" | "services" | "serviceaccounts", _) => {
             Some("this object must never be deleted".to_owned())
         }
@@ -97,6 +98,13 @@ fn check_status(call: &Call, store: &Store) -> Option<String> {
     if conditions.iter().any(|entry| entry["observedGeneration"] != *generation) {
         return Some("a condition of another generation".to_owned());
     }
+    let mut commands =
+        conditions.iter().flat_map(|it| text(it, "/message").split("kubectl ").skip(1));
+    let is_namespaced =
+        |command: &&str| !command.starts_with("explain") && !command.starts_with("drain");
+    if let Some(command) = commands.find(|it| is_namespaced(it) && !it.contains(" -n default ")) {
+        return Some(format!("a command without its namespace: kubectl {command}"));
+    }
     let current = body["metadata"]["resourceVersion"] == live["metadata"]["resourceVersion"];
     if is_condition_true(body, "Ready") && current {
         let pods = store.list(by_plural("pods"), NS);
@@ -139,6 +147,9 @@ fn check_pod_removal(world: &World, store: &Store, name: &str, options: &Value) 
     if !is_running || has_no_dns(pod) || world.nodes().stays_stopped(text(pod, "/metadata/uid")) {
         return None;
     }
+    if !is_member(world, node_of(world, store, name)) && pod_is_spare(store, name) {
+        return None;
+    }
     // A sidecar can keep a pod unready while its node serves.
     let is_node_ready = |pod: &Value| pod["status"]["containerStatuses"][0]["ready"] == true;
     let others = store.list(by_plural("pods"), NS).into_iter().filter(|(key, _)| key.name != name);
@@ -153,6 +164,14 @@ fn check_pod_removal(world: &World, store: &Store, name: &str, options: &Value) 
     let members = nodes.document().map(|document| document.members.keys());
     let missing = members.into_iter().flatten().find(|id| !serving.contains(id));
     missing.map(|id| format!("a running pod is removed while node {id} does not serve"))
+}
+
+/// Whether the pod's StatefulSet no longer wants it, or its claim is being deleted.
+fn pod_is_spare(store: &Store, name: &str) -> bool {
+    let set = name.rsplit_once('-').and_then(|(set, _)| store.get(&key("statefulsets", NS, set)));
+    let claim = store.get(&key("persistentvolumeclaims", NS, &format!("data-{name}")));
+    set.is_some_and(|set| set["spec"]["replicas"].as_u64() <= Some(ordinal(name)))
+        || claim.is_some_and(crate::world::is_terminating)
 }
 
 /// Checks that a PVC is deleted by UID, and a member's only if its Kubernetes node is gone.

@@ -28,8 +28,9 @@ use crate::api::process::{CrashPoint, Process};
 use crate::api::store::Key;
 use crate::checkpoint::Checkpoint;
 use crate::guards;
-use crate::world::World;
+use crate::world::garbage::CLAIM_IN_USE;
 use crate::world::nodes::FakeNodes;
+use crate::world::{World, text};
 
 pub const NS: &str = "default";
 pub const NAME: &str = "demo";
@@ -112,13 +113,17 @@ impl World {
     }
 }
 
-/// Builds a three-node `KVCluster`, with `change` applied to its spec.
+/// Builds a three-node `KVCluster`, with `change` applied to its spec. It is open, unless that sets
+/// `access` or `unauthenticated`.
 pub fn resource(change: impl FnOnce(&mut Value)) -> Value {
     let mut spec = json!({
         "nodes": 3, "clusterName": NAME, "image": "kvasir:1.0.0", "storage": {"size": "1Gi"},
         "updateStrategy": {"minReadySeconds": 10}, "ring": {"initialPartitions": 16},
     });
     change(&mut spec);
+    if spec["access"].is_null() && spec["unauthenticated"].is_null() {
+        spec["unauthenticated"] = json!(true);
+    }
     // Round-trip through the CRD type to fill in defaults, as a real API server does.
     let object = json!({"apiVersion": "kvasir.dev/v1alpha1", "kind": "KVCluster",
         "metadata": {"name": NAME, "namespace": NS}, "spec": spec});
@@ -248,6 +253,41 @@ impl TestBench {
         self.delete("pods", pod);
     }
 
+    /// Deletes only a pod's claim, which then lasts as long as the pod.
+    pub fn delete_claim(&self, pod: &str) {
+        let claim = format!("data-{pod}");
+        self.change("persistentvolumeclaims", &claim, |claim| {
+            claim["metadata"]["finalizers"] = json!([CLAIM_IN_USE]);
+        });
+        self.delete("persistentvolumeclaims", &claim);
+    }
+
+    /// Whether the claims that still exist hold every acknowledged write.
+    pub fn has_all_data(&self) -> bool {
+        let claims = self.world.api.state().store.list(by_plural("persistentvolumeclaims"), NS);
+        let uids = Vec::from_iter(claims.iter().map(|(_, claim)| text(claim, "/metadata/uid")));
+        self.world.nodes().has_all_data(&uids)
+    }
+
+    /// Deletes the resource, and creates it again from `change`.
+    pub fn reinstall(&self, change: impl FnOnce(&mut Value)) {
+        self.delete("kvclusters", NAME);
+        self.world.settle();
+        self.create(change);
+    }
+
+    /// Returns the `NAME=VALUE` of a `kubectl annotate` that a condition prints.
+    pub fn printed_annotation(&self, kind: &str) -> Option<String> {
+        Some(self.message(kind).split_once(" -n default kvc/demo --overwrite ")?.1.to_owned())
+    }
+
+    pub fn annotate(&self, annotation: &str) {
+        let (name, value) = annotation.split_once('=').expect("NAME=VALUE");
+        self.change("kvclusters", NAME, |cluster| {
+            cluster["metadata"]["annotations"][name] = json!(value);
+        });
+    }
+
     pub fn status(&self) -> Value {
         self.object("kvclusters", NAME).expect("the resource is there")["status"].clone()
     }
@@ -293,7 +333,8 @@ impl TestBench {
             run.checkpoints = Some(checkpoints);
         }
         let failed = std::mem::take(&mut run.last_failures);
-        let Err(error) = run.operator.reconcile_cluster(NS, NAME, failed).await else {
+        // Unoptimized, each caller up to the test would hold copies of this large future on the stack.
+        let Err(error) = Box::pin(run.operator.reconcile_cluster(NS, NAME, failed)).await else {
             return true;
         };
         run.failures.push(error.to_string());

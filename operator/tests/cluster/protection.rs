@@ -21,12 +21,6 @@ fn left_after_deletion(bench: &TestBench) -> (usize, usize) {
     (copy.names("persistentvolumeclaims").len(), copy.names("secrets").len())
 }
 
-fn reinstall(bench: &TestBench, change: impl FnOnce(&mut Value)) {
-    bench.delete("kvclusters", NAME);
-    bench.world.settle();
-    bench.create(change);
-}
-
 #[tokio::test]
 async fn retain_takes_effect_in_every_state() {
     let formed = TestBench::formed(|spec| {
@@ -76,7 +70,7 @@ async fn volumes_of_another_replication_factor_are_never_owned() {
         spec["replication"] = json!({"factors": [{"datacenter": "dc1", "factor": 1}]});
     })
     .await;
-    reinstall(&bench, |spec| spec["storage"]["retention"] = json!({"whenDeleted": "Delete"}));
+    bench.reinstall(|spec| spec["storage"]["retention"] = json!({"whenDeleted": "Delete"}));
     let mut run = bench.new_run(None);
     for _ in 0..8 {
         bench.pass(&mut run).await;
@@ -207,7 +201,7 @@ async fn lost_volume_is_replaced_after_a_scale_down_and_a_reinstall() {
                 pvc["metadata"]["annotations"] = json!({})
             });
         }
-        reinstall(&bench, |_| {});
+        bench.reinstall(|_| {});
         bench.delete("persistentvolumeclaims", "data-demo-default-1");
         converge(&bench).await;
         if !is_marked {

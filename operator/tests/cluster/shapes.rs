@@ -12,7 +12,7 @@ use crate::operator::{NAME, TestBench};
 const LOST: [&str; 2] = ["demo-dc1-0", "demo-dc1-2"];
 
 /// Sets factors such as `dc1=3,dc2=3`, with a rack for each data center and no spare node.
-fn set_shape(spec: &mut Value, shape: &str) {
+pub fn set_shape(spec: &mut Value, shape: &str) {
     let sites =
         shape.split(',').map(|part| (&part[..3], part[4..].parse::<u32>().expect("a factor")));
     spec["nodes"] = json!(sites.clone().map(|(_, factor)| factor).sum::<u32>());
@@ -22,14 +22,14 @@ fn set_shape(spec: &mut Value, shape: &str) {
         sites.map(|(name, factor)| json!({"datacenter": name, "factor": factor})).collect();
 }
 
-async fn formed(shape: &str) -> TestBench {
+pub async fn formed(shape: &str) -> TestBench {
     let bench = TestBench::with_kube_nodes(7);
     bench.create(|spec| set_shape(spec, shape));
     assert_reaches(&bench, shape).await;
     bench
 }
 
-async fn assert_reaches(bench: &TestBench, shape: &str) {
+pub async fn assert_reaches(bench: &TestBench, shape: &str) {
     converge(bench).await;
     let (status, document) = (bench.status(), document(bench));
     assert_eq!(bench.condition("Ready").0, "True", "{shape}: {status:#}");
@@ -38,15 +38,24 @@ async fn assert_reaches(bench: &TestBench, shape: &str) {
     assert_eq!(client_datacenter(bench), Value::Null);
 }
 
-fn client_datacenter(bench: &TestBench) -> Value {
+pub fn client_datacenter(bench: &TestBench) -> Value {
     bench.object("services", NAME).expect("it exists")["spec"]["selector"]["kvasir.dev/datacenter"]
         .clone()
+}
+
+/// Converges, and confirms a removal if the operator asks for that.
+async fn converge_confirming(bench: &TestBench) {
+    converge(bench).await;
+    if let Some(annotation) = bench.printed_annotation("Valid") {
+        bench.annotate(&annotation);
+        converge(bench).await;
+    }
 }
 
 async fn begin_change(bench: &TestBench, shape: &str) {
     bench.world.nodes().moves_stalled = true;
     bench.edit(|spec| set_shape(spec, shape));
-    converge(bench).await;
+    converge_confirming(bench).await;
     assert_eq!(
         bench.condition("Progressing"),
         status_and_reason("True", "ChangingReplicas"),
@@ -71,7 +80,7 @@ fn annotate(bench: &TestBench, value: &str) {
     });
 }
 
-fn crash(bench: &TestBench, pods: &[&str]) {
+pub fn crash(bench: &TestBench, pods: &[&str]) {
     bench.world.faults().crashing =
         pods.iter().map(|pod| (pod.to_string(), "kvasir:1.0.0".to_owned())).collect();
 }
@@ -92,7 +101,7 @@ async fn one_cluster_takes_every_shape() {
         assert_eq!(client_datacenter(&bench), json!(clients), "{shape}");
         assert_reaches(&bench, shape).await;
     }
-    assert!(bench.object("services", "demo-in-dc3").is_some());
+    assert_eq!(bench.names("services"), ["demo", "demo-in-dc3", "demo-peers"]);
 }
 
 #[tokio::test]
@@ -136,7 +145,7 @@ async fn blocked_change_is_reported_and_can_be_reverted() {
 
     bench.world.nodes().rejection_code = Some(code::BAD_REQUEST);
     bench.edit(|spec| set_shape(spec, "dc1=1"));
-    converge(&bench).await;
+    converge_confirming(&bench).await;
     assert_eq!(bench.condition("Degraded"), status_and_reason("True", "OperationRefused"));
     bench.world.nodes().rejection_code = None;
     bench.edit(|spec| set_shape(spec, "dc1=3"));

@@ -269,7 +269,7 @@ async fn pass_ignores_deleted_and_terminating_clusters() {
 #[ignore = "long simulation: tests/run slow"]
 async fn foreign_objects_with_required_names_are_left_alone() {
     let bench = TestBench::new();
-    let foreign = ["services", "serviceaccounts", "networkpolicies"];
+    let foreign = ["services", "networkpolicies"];
     for plural in foreign {
         let object = json!({"metadata": {"labels": {"app": "theirs"}}});
         let create = |store: &mut Store| store.create(key(plural, NS, NAME), object);

@@ -43,13 +43,13 @@ pub struct Kvc<'a> {
 }
 
 impl<'a> Kvc<'a> {
-    /// Returns a minimal manifest with three small nodes.
+    /// Returns the manifest of an open cluster with three small nodes.
     pub fn manifest(name: &str) -> Value {
         json!({
             "apiVersion": "kvasir.dev/v1alpha1", "kind": "KVCluster", "metadata": {"name": name},
             "spec": {
                 "nodes": 3, "clusterName": name, "image": "localhost/kvasir:dev",
-                "storage": {"size": "1Gi"},
+                "storage": {"size": "1Gi"}, "unauthenticated": true,
                 "resources": {
                     "requests": {"cpu": "50m", "memory": "64Mi"}, "limits": {"memory": "256Mi"},
                 },
@@ -57,6 +57,13 @@ impl<'a> Kvc<'a> {
                 "terminationGracePeriodSeconds": 15,
             },
         })
+    }
+
+    /// Like [`Self::manifest`], for a cluster that is locked by default.
+    pub fn locked_manifest(name: &str) -> Value {
+        let mut manifest = Self::manifest(name);
+        manifest["spec"]["unauthenticated"] = json!(false);
+        manifest
     }
 
     pub fn apply(scenario: &'a Scenario, manifest: &Value) -> Self {
@@ -112,6 +119,28 @@ impl<'a> Kvc<'a> {
             let message = condition["message"].as_str().filter(|text| text.contains(fragment));
             message.map(str::to_owned).ok_or_else(|| condition.to_string())
         })
+    }
+
+    /// Waits until a condition's message ends in a `kubectl annotate` command, and returns that.
+    pub fn printed_command(&self, kind: &str) -> String {
+        let message = self.wait_for_message(kind, "kubectl annotate");
+        println!("{message}");
+        message[message.find("kubectl annotate").expect("just found")..].to_owned()
+    }
+
+    /// Returns the address of the client Service, which needs no DNS.
+    pub fn service_address(&self) -> String {
+        let service = self.scenario.get("service", &self.name).expect("the Service is there");
+        format!("{}:8098", service["spec"]["clusterIP"].as_str().expect("an address"))
+    }
+
+    /// Deletes the resource, and waits until its pods are gone.
+    pub fn delete(&self) {
+        self.scenario.kubectl(&["delete", "kvc", &self.name, "--timeout=120s"]);
+        wait_until("its pods are gone", Duration::from_secs(120), || match self.pods().len() {
+            0 => Ok(()),
+            left => Err(format!("{left} pods")),
+        });
     }
 
     /// Waits for `Ready` with `kubectl wait`. Panics on timeout, or if the status is for an older

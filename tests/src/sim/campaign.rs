@@ -132,7 +132,7 @@ pub fn shrink_script(scenario: &Scenario, first: &Violation) -> FaultScript {
 pub fn repro_command(scenario: &Scenario) -> String {
     let Scenario { soak_flag, seed, script, .. } = scenario;
     format!(
-        "cargo run -p kvasir-tests -F planted-bugs,real --bin kvasir-soak -- {soak_flag}--seed {seed} --script '{script}'"
+        "cargo run -p kvasir-system-tests -F planted-bugs --bin kvasir-soak -- {soak_flag}--seed {seed} --script '{script}'"
     )
 }
 

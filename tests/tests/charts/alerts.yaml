@@ -6,6 +6,7 @@ tests:
   - name: a cluster in good health, beside another that is not
     interval: 1m
     input_series:
+      - {series: 'kvasir_operator_hibernated{kvcluster="ns/demo"}', values: '0x300'}
       - {series: 'kvasir_ring_partitions{namespace="ns",kvasir_dev_cluster="demo",pod="a",state="no_owner"}', values: '0x120'}
       - {series: 'kvasir_ring_partitions{namespace="ns",kvasir_dev_cluster="demo",pod="a",state="under_replicated"}', values: '0x120'}
       - {series: 'kvasir_ring_partitions{namespace="ns",kvasir_dev_cluster="other",pod="b",state="no_owner"}', values: '5x120'}
@@ -34,6 +35,7 @@ tests:
   - name: a disk that failed between two scrapes, and a disk that fills fast with much room left
     interval: 1m
     input_series:
+      - {series: 'kvasir_operator_hibernated{kvcluster="ns/demo"}', values: '0x300'}
       - {series: 'kvasir_node_info{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '1x120'}
       - {series: 'kvasir_storage_failures_total{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '0x90 _x5 1x30'}
       - {series: 'kvasir_disk_free_bytes{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '90000000000-500000000x120'}
@@ -71,6 +73,7 @@ tests:
   - name: a reclaim backlog that grows
     interval: 1m
     input_series:
+      - {series: 'kvasir_operator_hibernated{kvcluster="ns/demo"}', values: '0x300'}
       - {series: 'kvasir_node_info{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '1x300'}
       - {series: 'kvasir_reclaim_backlog_bytes{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '0+2000000x300'}
     promql_expr_test:
@@ -78,6 +81,7 @@ tests:
   - name: a large reclaim backlog that is erased after each scan, and one that stays the same
     interval: 4m
     input_series:
+      - {series: 'kvasir_operator_hibernated{kvcluster="ns/demo"}', values: '0x300'}
       - {series: 'kvasir_node_info{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '1x80'}
       - {series: 'kvasir_reclaim_backlog_bytes{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '0+1e9x9 0+2e9x9 0+3e9x9 0+4e9x9 0+5e9x9 0+6e9x9 0+7e9x9 0+8e9x9'}
       - {series: 'kvasir_reclaim_backlog_bytes{namespace="ns",kvasir_dev_cluster="demo",pod="b"}', values: '5e9x80'}
@@ -154,8 +158,8 @@ tests:
       - {series: 'kvasir_operator_revocation_pending_seconds{kvcluster="ns/demo"}', values: '0+60x120'}
       - {series: 'kvasir_clock_offset_seconds{namespace="ns",kvasir_dev_cluster="demo",pod="a"}', values: '45x120'}
     promql_expr_test:
-      # All 28 of them: none of its nodes is there to say what it is.
-      - {expr: 'count(count by (alertname) (ALERTS{alertstate="firing"}))', eval_time: 2h, exp_samples: [{labels: '{}', value: 28}]}
+      # All 29 of them: neither its nodes nor its operator are there to say what it is.
+      - {expr: 'count(count by (alertname) (ALERTS{alertstate="firing"}))', eval_time: 2h, exp_samples: [{labels: '{}', value: 29}]}
     alert_rule_test:
       - eval_time: 2h
         alertname: KvasirServesNothing
@@ -164,3 +168,11 @@ tests:
             exp_annotations:
               summary: 'a is not serving data: other_cluster'
               description: 'See `/readyz?verbose` on the node for the cause and the remedy.'
+  - name: a hibernated cluster, which is resumed after an hour and does not start
+    interval: 1m
+    input_series:
+      - {series: 'kvasir_operator_hibernated{kvcluster="ns/demo"}', values: '1x60 0x60'}
+      - {series: 'kvasir_operator_hibernated{kvcluster="ns/other"}', values: '1x120'}
+    promql_expr_test:
+      - {expr: 'count(ALERTS) or vector(0)', eval_time: 50m, exp_samples: [{labels: '{}', value: 0}]}
+      - {expr: 'count by (alertname) (ALERTS)', eval_time: 2h, exp_samples: [{labels: '{alertname="KvasirGone"}', value: 1}]}

@@ -11,7 +11,7 @@ use super::render::{combined_output, of_kind, parse_objects, run_command};
 
 /// The kinds that the charts look up or create: API version, plural, kind, and whether it is
 /// namespaced.
-const KINDS: [(&str, &str, &str, bool); 10] = [
+const KINDS: [(&str, &str, &str, bool); 11] = [
     ("kvasir.dev/v1alpha1", "kvusers", "KVUser", true),
     ("kvasir.dev/v1alpha1", "kvclusters", "KVCluster", true),
     ("apiextensions.k8s.io/v1", "customresourcedefinitions", "CustomResourceDefinition", false),
@@ -22,6 +22,7 @@ const KINDS: [(&str, &str, &str, bool); 10] = [
     ("rbac.authorization.k8s.io/v1", "clusterroles", "ClusterRole", false),
     ("v1", "serviceaccounts", "ServiceAccount", true),
     ("v1", "secrets", "Secret", true),
+    ("v1", "persistentvolumeclaims", "PersistentVolumeClaim", true),
 ];
 
 /// Response bodies by request path.
@@ -64,6 +65,9 @@ fn serve(objects: &[Value]) -> TempDir {
     let no_clusters =
         json!({"apiVersion": "kvasir.dev/v1alpha1", "kind": "KVClusterList", "items": []});
     paths.insert("/apis/kvasir.dev/v1alpha1/namespaces/ns/kvclusters".to_string(), no_clusters);
+    let claims = of_kind(objects, "PersistentVolumeClaim");
+    let claims = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaimList", "items": claims});
+    paths.insert("/api/v1/namespaces/ns/persistentvolumeclaims".to_string(), claims);
     for object in objects {
         let entry = KINDS.iter().find(|(_, _, kind, _)| object["kind"] == *kind);
         let (version, plural, _, namespaced) = entry.expect("a kind that is served");
@@ -284,4 +288,27 @@ fn upgrade_keeps_omitted_quorum_settings_and_applies_explicit_ones() {
         "spec.replication.allowWeakQuorum=false",
     ];
     assert_eq!(with(&sets), expected);
+}
+
+#[test]
+#[ignore = "needs helm: tests/run slow"]
+fn install_locks_a_cluster_unless_it_is_asked_not_to_or_was_open() {
+    let claim = |cluster: &str, record: Value| {
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data",
+            "labels": {"kvasir.dev/cluster": cluster},
+            "annotations": {"kvasir.dev/protection": record.to_string()}}})
+    };
+    let locks = |there: &[Value], sets: &[&str]| {
+        let objects = upgrade(&serve(there), "kvasir-cluster", sets);
+        let has_user = !of_kind(&objects, "KVUser").is_empty();
+        assert_eq!(of_kind(&objects, "KVCluster")[0]["spec"]["access"].is_object(), has_user);
+        has_user
+    };
+    assert!(locks(&[], &[]));
+    assert!(!locks(&[], &["spec.unauthenticated=true"]));
+    assert!(!locks(&[claim("demo", json!({"tls": true}))], &[]));
+    assert!(locks(&[claim("demo", json!({"access": true}))], &[]));
+    assert!(locks(&[claim("other", json!({}))], &[]));
+    let without_user = upgrade(&serve(&[]), "kvasir-cluster", &["secure=false"]);
+    assert_eq!((without_user.len(), &without_user[0]["spec"]["access"]), (1, &json!({})));
 }

@@ -269,14 +269,15 @@ fn check_cluster_chart() {
     );
     let dashboard = render("kvasir-cluster", &["dashboard.enabled=true"]);
     let map = of_kind(&dashboard, "ConfigMap")[0];
-    let json = map["data"]["kvasir.json"].as_str().expect("a dashboard");
-    let dashboard: Value = serde_json::from_str(json).expect("JSON");
+    let (file, json) = map["data"].as_object().and_then(|data| data.iter().next()).expect("a key");
+    let dashboard: Value = serde_json::from_str(json.as_str().expect("text")).expect("JSON");
     assert!(dashboard["panels"].as_array().is_some_and(|panels| panels.len() > 15));
     let identity = (&dashboard["title"], dashboard["uid"].as_str().expect("an identifier"));
     assert!(
         identity.0 == "Kvasir ns/demo" && identity.1.len() == 23,
         "{identity:?} is of this release"
     );
+    assert_eq!(*file, format!("{}.json", identity.1));
 }
 
 fn check_invalid_values() {
@@ -332,7 +333,7 @@ fn promtool(args: &[&str], file: &Path) {
 
 #[test]
 #[ignore = "needs helm: tests/run slow"]
-fn secure_value_locks_cluster_and_notes_warn_otherwise() {
+fn secure_value_locks_cluster_and_notes_warn_of_an_open_one() {
     let objects = render("kvasir-cluster", &["secure=true"]);
     let spec = &of_kind(&objects, "KVCluster")[0]["spec"];
     assert!(spec["access"].is_object() && spec["tls"]["clients"] == "Require", "{spec}");
@@ -342,9 +343,13 @@ fn secure_value_locks_cluster_and_notes_warn_otherwise() {
     assert_eq!(of_kind(&objects, "KVCluster")[0]["spec"]["clientService"]["redis"], false);
     assert_rejected("kvasir-cluster", "secure=true,spec.tls.secretName=own", "levels");
     assert_rejected("kvasir-cluster", "secure=true,spec.unauthenticated=true", "contradicts");
-    for (set, warns) in
-        [("keep=false", true), ("secure=true", false), ("spec.access.secretName=s", false)]
-    {
+    assert_eq!(of_kind(&render("kvasir-cluster", &["app.token.revision=1"]), "KVUser").len(), 1);
+    for (set, warns) in [
+        ("spec.unauthenticated=true", true),
+        ("keep=false", false),
+        ("secure=true", false),
+        ("spec.access.secretName=s", false),
+    ] {
         let notes = combined_output(&run_command(
             "helm",
             &["install", "demo", "kvasir-cluster", "--dry-run=client", "--set", set],
@@ -367,4 +372,20 @@ fn resources_can_be_fractions() {
     assert!(output.status.success(), "{}", combined_output(&output));
     assert_eq!(parse_objects(output)[0]["spec"]["resources"], resources);
     assert_rejected("kvasir-cluster", "spec.resources.requests.cpu=true", "cpu");
+}
+
+/// Flux appends `+DIGEST` to the version of a chart from an OCI repository.
+#[test]
+#[ignore = "needs helm: tests/run slow"]
+fn chart_version_with_build_metadata_gives_a_valid_label() {
+    let folder = tempfile::tempdir().expect("a folder");
+    let destination = folder.path().to_str().expect("UTF-8");
+    for chart in ["kvasir-operator", "kvasir-cluster"] {
+        let version = "1.2.3+0123456789ab";
+        run_command("helm", &["package", chart, "--version", version, "-d", destination]);
+        for object in render(&format!("{destination}/{chart}-{version}.tgz"), &[]) {
+            let label = &object["metadata"]["labels"]["helm.sh/chart"];
+            assert_eq!(*label, format!("{chart}-1.2.3_0123456789ab"), "{}", object["kind"]);
+        }
+    }
 }

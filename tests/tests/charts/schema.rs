@@ -71,7 +71,7 @@ fn values_schema() -> Value {
     let string_map = json!({"type": "object", "additionalProperties": {"type": "string"}});
     json!({
         "$schema": "http://json-schema.org/draft-07/schema#",
-        "description": "Generated from the KVCluster CRD by `KVASIR_WRITE=1 cargo test --test charts`.",
+        "description": "Generated from the KVCluster CRD by `KVASIR_WRITE=1 cargo test --test suite charts::`.",
         "type": "object",
         "additionalProperties": false,
         "required": ["spec"],
@@ -113,7 +113,7 @@ fn values_schema_matches_the_crd() {
         std::fs::write(&path, &generated).expect("written");
     }
     let committed = std::fs::read_to_string(&path).unwrap_or_default();
-    let hint = "run `KVASIR_WRITE=1 cargo test --test charts` and commit charts/";
+    let hint = "run `KVASIR_WRITE=1 cargo test --test suite charts::` and commit charts/";
     assert!(committed == generated, "the definition changed: {hint}");
 }
 
@@ -139,20 +139,19 @@ fn charts_bundle_current_crds_and_workspace_version() {
 }
 
 #[test]
-fn minimal_example_has_only_required_and_security_fields() {
+fn minimal_example_has_only_required_fields() {
     let example: Value = serde_yaml::from_str(&read_text(
         &charts_dir().join("kvasir-cluster/examples/minimal.yaml"),
     ))
     .expect("YAML");
     let fields = example["spec"].as_object().expect("a spec");
     let spec = crd_spec_schema("kvclusters");
-    let required: Vec<&str> =
+    let mut required: Vec<&str> =
         spec["required"].as_array().expect("a list").iter().filter_map(Value::as_str).collect();
     let mut names: Vec<&str> = fields.keys().map(String::as_str).collect();
     names.sort_unstable();
-    let mut expected = [&required[..], &["access", "tls"]].concat();
-    expected.sort_unstable();
-    assert_eq!(names, expected);
+    required.sort_unstable();
+    assert_eq!(names, required);
 }
 
 #[test]

@@ -15,7 +15,7 @@ use kvasir_tests::sim::{NetworkConditions, Scenario, atomic, has_fresh_seeds, ru
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::database::{Database, let_merge, reply_text, sleep_secs};
+use crate::sim::database::{Database, let_merge, reply_text, sleep_secs};
 
 #[test]
 #[ignore = "long simulation: tests/run slow"]

@@ -20,7 +20,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
-use crate::backup::ClientFactory;
+use crate::sim::backup::ClientFactory;
 
 /// Values by bucket and key.
 type Data = BTreeMap<(String, String), Vec<u8>>;

@@ -10,8 +10,8 @@ use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{Sim, run};
 use tokio::time::sleep;
 
-use crate::database::let_merge;
-use crate::redis::send_command;
+use crate::sim::database::let_merge;
+use crate::sim::redis::send_command;
 
 const KEYS: usize = 600;
 const CALLS: &str = "kvasir_peer_calls_total";

@@ -13,8 +13,8 @@ use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use kvasir_tests::sim::run;
 use serde_json::{Value, json};
 
-use crate::backup::ClientFactory;
-use crate::database::{Database, let_merge, sleep_secs};
+use crate::sim::backup::ClientFactory;
+use crate::sim::database::{Database, let_merge, sleep_secs};
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 const CONTEXT: &str = "x-kvasir-context";

@@ -17,11 +17,11 @@ use rand::{RngExt, SeedableRng};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use crate::bucket_modes::owners_and_others;
-use crate::database::{Database, reply_text, sleep_secs};
-use crate::large_collections::{fill, total};
-use crate::latency::delay_all_links;
-use crate::redis_lists::{assert_replies, cluster};
+use crate::sim::bucket_modes::owners_and_others;
+use crate::sim::database::{Database, reply_text, sleep_secs};
+use crate::sim::large_collections::{fill, total};
+use crate::sim::latency::delay_all_links;
+use crate::sim::redis_lists::{assert_replies, cluster};
 
 const ROUND_TRIP: Duration = Duration::from_millis(20);
 const CLOSED: &str = "-CLOSED";

@@ -7,7 +7,7 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::run;
 use serde_json::{Value, json};
 
-use crate::database::{Database, sleep_secs};
+use crate::sim::database::{Database, sleep_secs};
 
 const LAST_WRITE_WINS: &str = r#"{"mode": "lastWriteWins"}"#;
 

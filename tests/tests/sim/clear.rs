@@ -9,7 +9,7 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::{NetworkConditions, run};
 use serde_json::json;
 
-use crate::database::{Database, MANY_KEYS, let_merge, sleep_secs};
+use crate::sim::database::{Database, MANY_KEYS, let_merge, sleep_secs};
 
 const CLEAR: &str = "/v1/buckets/redis-0/clear";
 

@@ -12,7 +12,7 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
-use crate::database::{Database, sleep_secs};
+use crate::sim::database::{Database, sleep_secs};
 
 /// Settings under which each node goes by its own clock, as it does during an upgrade.
 pub const OWN_CLOCKS: &[&str] = &["node.feature_level_max=9"];

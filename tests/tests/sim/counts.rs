@@ -8,7 +8,7 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::run;
 use serde_json::{Value, json};
 
-use crate::database::{Database, MANY_KEYS, sleep_secs};
+use crate::sim::database::{Database, MANY_KEYS, sleep_secs};
 
 async fn assert_counted(db: &Database, keys: usize, expiring: usize) {
     assert_eq!(db.command(0, "KEYS *").await.split(' ').count(), keys);

@@ -49,7 +49,7 @@ fn cut_off_node_is_unready_and_closes_connections_until_it_is_back() {
             assert!(id().await != Ok(before) || !is_cut_off, "the Redis connection stayed open");
         }
         let hurried = sim.redis_client(Duration::from_secs(1));
-        let reply = crate::redis::send_command(&hurried, 0, "GET in-a-new-database").await;
+        let reply = crate::sim::redis::send_command(&hurried, 0, "GET in-a-new-database").await;
         assert!(format!("{reply:?}").contains("TRYAGAIN"), "{reply:?}");
         sim.admin(0, Method::POST, "/v1/stay-ready", None).await.expect("a response");
         sleep(DETECTION).await;

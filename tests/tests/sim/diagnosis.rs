@@ -10,9 +10,9 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::sim::run;
 
-use crate::database::{Database, sleep_secs};
-use crate::latency::delay_all_links;
-use crate::redis_lists::cluster;
+use crate::sim::database::{Database, sleep_secs};
+use crate::sim::latency::delay_all_links;
+use crate::sim::redis_lists::cluster;
 
 async fn top(db: &Database, host: usize) -> Top {
     let mut request = HttpRequest::new(Method::GET, "/v1/top?limit=128");

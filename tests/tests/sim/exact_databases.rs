@@ -11,7 +11,7 @@ use kvasir::planted::{Bug, Planted};
 use kvasir_storage::{Disk, Space};
 use kvasir_tests::sim::{NetworkConditions, run};
 
-use crate::database::{Database, sleep_secs};
+use crate::sim::database::{Database, sleep_secs};
 
 async fn cluster(seed: u64, nodes: usize, planted: Planted) -> Database {
     Database::new(seed, (nodes, nodes), &[], planted).await

@@ -10,7 +10,7 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::{NetworkConditions, run};
 use tokio::time::{Instant, sleep};
 
-use crate::database::{Database, let_merge, sleep_secs};
+use crate::sim::database::{Database, let_merge, sleep_secs};
 
 const FAST_RECLAIM: &[&str] = &[
     "reclaim.generation=1s",

@@ -1,5 +1,5 @@
 //! The feature level rises once every member confirms it, and never otherwise. Nodes of an older
-//! version are in `tests/tests/process/upgrade/`.
+//! version are in `tests/system/tests/process/upgrade/`.
 
 use std::path::Path;
 use std::time::Duration;

@@ -12,8 +12,8 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use tokio::time::sleep;
 
-use crate::backup::{ClientFactory, back_up, restore_backup};
-use crate::database::{Database, MANY_KEYS, sleep_secs};
+use crate::sim::backup::{ClientFactory, back_up, restore_backup};
+use crate::sim::database::{Database, MANY_KEYS, sleep_secs};
 
 const HOSTS: usize = 5;
 const HOUR_MS: i64 = 3_600_000;

@@ -11,8 +11,8 @@ use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use tokio::time::sleep;
 
-use crate::database::{Database, let_merge, sleep_secs};
-use crate::redis_lists::{assert_replies, cluster};
+use crate::sim::database::{Database, let_merge, sleep_secs};
+use crate::sim::redis_lists::{assert_replies, cluster};
 
 const FAST_RECLAIM: &[&str] = &["reclaim.generation=1s", "reclaim.min_age=4s", "reclaim.pause=1s"];
 const MEMBERS: usize = 20;

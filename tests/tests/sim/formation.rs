@@ -11,7 +11,7 @@ use kvasir_tests::sim::{Sim, run};
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use crate::cluster_time::OWN_CLOCKS;
+use crate::sim::cluster_time::OWN_CLOCKS;
 
 /// Three hosts, with a slow link between the last two.
 fn with_slow_link(lag_ms: u64, settings: &[&str]) -> Sim {

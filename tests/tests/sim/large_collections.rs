@@ -10,7 +10,7 @@ use kvasir::planted::Planted;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::{NetworkConditions, run};
 
-use crate::database::{Database, let_merge, sleep_secs};
+use crate::sim::database::{Database, let_merge, sleep_secs};
 
 const ELEMENTS: usize = 4_000;
 const WHOLE: &str = "kvasir_collection_whole_transfers_total";

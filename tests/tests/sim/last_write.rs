@@ -14,7 +14,7 @@ use kvasir_tests::sim::{
 };
 use serde_json::json;
 
-use crate::cluster_time::OWN_CLOCKS;
+use crate::sim::cluster_time::OWN_CLOCKS;
 
 const QUORUMS: [[usize; 2]; 3] = [[0, 1], [0, 2], [1, 2]];
 /// Minutes by which each node's clock is ahead. The gaps are too large for the hybrid logical

@@ -7,8 +7,8 @@ use kvasir::planted::Planted;
 use kvasir_tests::sim::run;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster_time::OWN_CLOCKS;
-use crate::database::{Database, sleep_secs};
+use crate::sim::cluster_time::OWN_CLOCKS;
+use crate::sim::database::{Database, sleep_secs};
 
 /// Returns four nodes, and a key that the first does not own.
 pub async fn with_forwarded_key(settings: &[&str]) -> (Database, String) {
@@ -95,7 +95,7 @@ fn resumed_node_refuses_every_kind_of_waiting_write_and_then_serves() {
 #[ignore = "takes long: tests/run slow"]
 fn stalled_write_does_not_expire_a_key_that_was_extended_meanwhile() {
     run(async {
-        let database = &crate::redis_order::cluster(1).await;
+        let database = &crate::sim::redis_order::cluster(1).await;
         for ms in 0..30 {
             let (host, other, key) = (ms % 5, (ms + 1) % 5, format!("k{ms}"));
             database
@@ -127,7 +127,7 @@ fn stalled_write_does_not_expire_a_key_that_was_extended_meanwhile() {
 #[test]
 fn pipeline_behind_a_full_socket_does_not_run_and_ends_its_connection() {
     run(async {
-        let database = &crate::redis_order::cluster(2).await;
+        let database = &crate::sim::redis_order::cluster(2).await;
         let client = database.redis_client(Duration::from_secs(60));
         // The reads take seconds, so most writes are read long after the suspension.
         let pair = [

@@ -8,7 +8,7 @@ use kvasir::planted::{Bug, Planted};
 use kvasir_tests::sim::run;
 use tokio::time::{Instant, sleep};
 
-use crate::database::{Database, let_merge, sleep_secs};
+use crate::sim::database::{Database, let_merge, sleep_secs};
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 const SILENT_PEERS: &str = "kvasir_coordinator_silent_peers_total";

@@ -16,7 +16,7 @@ use rand::{RngExt, SeedableRng};
 use serde_json::json;
 use tokio::time::Instant;
 
-use crate::database::{Database, MANY_KEYS, sleep_secs};
+use crate::sim::database::{Database, MANY_KEYS, sleep_secs};
 
 const HOSTS: usize = 5;
 /// The largest error of the first host's clock. The others are right.

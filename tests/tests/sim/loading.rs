@@ -8,7 +8,7 @@ use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{Sim, run};
 use tokio::time::sleep;
 
-use crate::redis::send_command;
+use crate::sim::redis::send_command;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
-use crate::database::let_merge;
-use crate::redis::send_command;
+use crate::sim::database::let_merge;
+use crate::sim::redis::send_command;
 
 const SECOND: Duration = Duration::from_secs(1);
 const CONTEXT: &str = "x-kvasir-context";

@@ -6,7 +6,7 @@ use kvasir_tests::sim::{Fault, FaultScript, NetworkConditions, Scenario, campaig
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use crate::cluster_time::check_lock;
+use crate::sim::cluster_time::check_lock;
 
 /// Seeds within which a bug must be found.
 const MAX_SEEDS: u64 = 200;

@@ -13,7 +13,7 @@ use kvasir_tests::sim::{Sim, run};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::database::{Database, MANY_KEYS, let_merge, sleep_secs};
+use crate::sim::database::{Database, MANY_KEYS, let_merge, sleep_secs};
 
 async fn cluster(hosts: usize, settings: &[&str]) -> Database {
     Database::new(1, (hosts, hosts), settings, Planted::default()).await

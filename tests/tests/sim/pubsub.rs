@@ -12,8 +12,8 @@ use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{NetworkConditions, Sim, run};
 use tokio::time::{Instant, sleep};
 
-use crate::database::Database;
-use crate::redis::send_command;
+use crate::sim::database::Database;
+use crate::sim::redis::send_command;
 
 const SECOND: Duration = Duration::from_secs(1);
 

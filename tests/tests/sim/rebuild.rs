@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
-use crate::database::{Database, sleep_secs};
+use crate::sim::database::{Database, sleep_secs};
 
 /// Small SSTables, and reclaim as early as possible.
 const FAST_SETTINGS: &[&str] = &[

@@ -55,7 +55,7 @@ pub async fn send_command(client: &RedisClient, host: usize, words: &str) -> Rep
 /// was sent.
 fn values_returned_twice(planted: Planted) -> Vec<bool> {
     run(async {
-        let mut sim = Sim::new(6381, 3, crate::cluster_time::OWN_CLOCKS);
+        let mut sim = Sim::new(6381, 3, crate::sim::cluster_time::OWN_CLOCKS);
         (sim.redis, sim.planted) = (true, planted);
         sim.form(3).await;
         // Turn atomic operations off, because they would serialize `EXPIRE` and `GETSET`.
@@ -113,7 +113,7 @@ fn covering_round_repeats_value_only_before_set_returns() {
 #[test]
 fn clock_skew_affects_no_remote_or_later_ttl() {
     run(async {
-        let mut sim = Sim::new(6379, 3, crate::cluster_time::OWN_CLOCKS);
+        let mut sim = Sim::new(6379, 3, crate::sim::cluster_time::OWN_CLOCKS);
         sim.redis = true;
         sim.form(3).await;
         let client = sim.redis_client(Duration::from_secs(5));

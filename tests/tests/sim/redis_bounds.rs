@@ -8,8 +8,8 @@ use kvasir_tests::load::RedisClient;
 use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{Sim, run};
 
-use crate::database::let_merge;
-use crate::redis::{configure, send_command};
+use crate::sim::database::let_merge;
+use crate::sim::redis::{configure, send_command};
 
 const HOSTS: usize = 5;
 

@@ -3,9 +3,9 @@
 use hyper::Method;
 use kvasir_tests::sim::run;
 
-use crate::database::{Database, let_merge, reply_text, sleep_secs};
-use crate::redis::send_command;
-use crate::redis_order::cluster;
+use crate::sim::database::{Database, let_merge, reply_text, sleep_secs};
+use crate::sim::redis::send_command;
+use crate::sim::redis_order::cluster;
 
 async fn replies(database: &Database, commands: &str) -> Vec<String> {
     database.pipeline(0, &Vec::from_iter(commands.split("; ").map(String::from))).await

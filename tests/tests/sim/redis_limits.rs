@@ -9,7 +9,7 @@ use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{NetworkConditions, Sim, run};
 
-use crate::redis::send_command;
+use crate::sim::redis::send_command;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

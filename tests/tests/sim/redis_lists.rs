@@ -4,8 +4,8 @@ use hyper::Method;
 use kvasir::planted::Planted;
 use kvasir_tests::sim::run;
 
-use crate::beyond_limits::backup_and_restore;
-use crate::database::{Database, sleep_secs};
+use crate::sim::beyond_limits::backup_and_restore;
+use crate::sim::database::{Database, sleep_secs};
 
 pub async fn cluster(nodes: usize, settings: &[&str]) -> Database {
     Database::new(1, (nodes, nodes), settings, Planted::default()).await

@@ -7,7 +7,7 @@ use kvasir::planted::Planted;
 use kvasir_tests::sim::{NetworkConditions, run};
 use tokio::time::Instant;
 
-use crate::database::Database;
+use crate::sim::database::Database;
 
 /// Five nodes with uneven delays between them.
 pub async fn cluster(seed: u64) -> Database {

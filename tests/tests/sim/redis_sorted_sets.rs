@@ -2,8 +2,8 @@
 
 use kvasir_tests::sim::run;
 
-use crate::database::{let_merge, sleep_secs};
-use crate::redis_lists::{assert_replies, cluster};
+use crate::sim::database::{let_merge, sleep_secs};
+use crate::sim::redis_lists::{assert_replies, cluster};
 
 #[test]
 fn sorted_set_merges_the_writes_of_both_sides() {

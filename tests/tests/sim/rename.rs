@@ -7,7 +7,7 @@ use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{NetworkConditions, Sim, run};
 use tokio::time::sleep;
 
-use crate::redis::send_command;
+use crate::sim::redis::send_command;
 
 const TIMEOUT: Duration = Duration::from_secs(120);
 

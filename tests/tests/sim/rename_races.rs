@@ -9,8 +9,8 @@ use hyper::Method;
 use kvasir_tests::sim::run;
 use tokio::time::sleep;
 
-use crate::database::sleep_secs;
-use crate::redis_order::cluster;
+use crate::sim::database::sleep_secs;
+use crate::sim::redis_order::cluster;
 
 const NO_KEY: &str = "-ERR no such key";
 

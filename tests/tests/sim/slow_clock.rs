@@ -12,8 +12,8 @@ use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{NetworkConditions, Sim, run};
 use tokio::time::{sleep, timeout};
 
-use crate::cluster_time::OWN_CLOCKS;
-use crate::redis::send_command;
+use crate::sim::cluster_time::OWN_CLOCKS;
+use crate::sim::redis::send_command;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of the earlier value, and the frame size limit that keeps it from reaching a host.

@@ -8,9 +8,9 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::run;
 use tokio::time::{sleep, timeout};
 
-use crate::database::{Database, let_merge, sleep_secs};
-use crate::late_requests::with_forwarded_key;
-use crate::redis_order::cluster;
+use crate::sim::database::{Database, let_merge, sleep_secs};
+use crate::sim::late_requests::with_forwarded_key;
+use crate::sim::redis_order::cluster;
 
 /// Sends commands separated by `; `, and returns the last reply.
 async fn send(database: &Database, host: usize, commands: &str) -> String {

@@ -10,7 +10,7 @@ use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use kvasir_tests::sim::{Sim, run};
 
-use crate::cluster_time::OWN_CLOCKS;
+use crate::sim::cluster_time::OWN_CLOCKS;
 
 const SECOND_MS: i64 = 1_000;
 const HOUR_MS: i64 = 3_600_000;

@@ -11,7 +11,7 @@ use serde_json::json;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
-use crate::redis::send_command;
+use crate::sim::redis::send_command;
 
 const SECOND: Duration = Duration::from_secs(1);
 const CONTEXT: &str = "x-kvasir-context";

@@ -31,9 +31,8 @@ fn listed<'a>(groups: &'a str, label: &str) -> Vec<&'a str> {
 fn scheduled<'a>(ci: &'a str, groups: &'a str) -> Vec<&'a str> {
     let fixed = ci.lines().filter_map(|line| line.trim().strip_prefix("tests/run "));
     let named = Vec::from_iter(fixed.chain(listed(groups, "group ")));
-    let halved =
-        groups.lines().filter_map(|line| line.strip_prefix("halves of ")?.split_once(": "));
-    let whole = halved.filter(|(_, halves)| halves.split(", ").all(|half| named.contains(&half)));
+    let split = groups.lines().filter_map(|line| line.strip_prefix("all of ")?.split_once(": "));
+    let whole = split.filter(|(_, parts)| parts.split(", ").all(|part| named.contains(&part)));
     let with_parts = |check| [listed(groups, &format!("part of {check}:")), vec![check]].concat();
     whole.map(|(check, _)| check).chain(named.iter().copied()).flat_map(with_parts).collect()
 }
@@ -54,8 +53,8 @@ fn every_check_is_in_a_group_or_open_ended() {
     assert_no_violations("tests/groups does not match tests/run", violations(&run, &ci, &groups));
     let renamed = run.replace("\n  fuzz)", "\n  new)");
     assert_eq!(violations(&renamed, &ci, &groups), ["new is in no group", "fuzz is not a check"]);
-    let one_half = groups.replacen("kube --changes", "kube racks", 1);
-    assert_eq!(violations(&run, &ci, &one_half), ["kube is in no group"]);
+    let incomplete = groups.replacen("kube --changes", "kube racks", 1);
+    assert_eq!(violations(&run, &ci, &incomplete), ["kube is in no group"]);
 }
 
 #[test]

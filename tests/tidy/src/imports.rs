@@ -131,7 +131,8 @@ const STORAGE: &[ImportRule] = &[
 /// and background tasks are on the coordinator's level.
 const NODE: &[ImportRule] = &[
     ("planted", &[]),
-    ("migrate", &[]),
+    ("small_files", &[]),
+    ("migrate", &["small_files"]),
     ("suspension", &["planted"]),
     ("backpressure", &["suspension"]),
     ("remote", &[]),
@@ -142,7 +143,6 @@ const NODE: &[ImportRule] = &[
     ("faults", &["world", "config"]),
     ("peer", &["diagnosis", "world", "remote", "tls", "config", "backpressure", "suspension"]),
     ("replica", &["migrate", "world", "planted", "config", "peer", "small_files"]),
-    ("small_files", &[]),
     ("batcher", &[]),
     ("glob", &[]),
     ("time_slice", &["diagnosis"]),

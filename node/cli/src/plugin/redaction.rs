@@ -3,7 +3,7 @@
 //! A name does not show whether its value is secret. So wherever a user can put free text into a
 //! pod, only what the operator itself sets is kept.
 
-use kvasir_config::{FEATURE_LEVEL_VARIABLE, UNAUTHENTICATED_VARIABLE};
+use kvasir_config::{FEATURE_LEVEL_VARIABLE, INSTALLATION_VARIABLE, UNAUTHENTICATED_VARIABLE};
 use kvasir_core::access::token::{TOKEN_PREFIX, Token};
 use serde_json::Value;
 
@@ -11,8 +11,9 @@ const REDACTED: &str = "(redacted)";
 /// The container of nodes and jobs, whose arguments users cannot set.
 const OWN_CONTAINER: &str = "kvasir";
 /// The variables that the operator sets, besides the nodes' settings.
-const OWN_VARIABLES: [&str; 9] = [
+const OWN_VARIABLES: [&str; 10] = [
     FEATURE_LEVEL_VARIABLE,
+    INSTALLATION_VARIABLE,
     UNAUTHENTICATED_VARIABLE,
     "KVASIR_URL",
     "KVASIR_CA",

@@ -376,7 +376,8 @@ pub(super) async fn recover(control: &Rc<Control>) {
         }
         started
     };
-    tracing::warn!(term = ?recovery.term(), "this volume was rolled back; recovering its consensus votes");
+    // This repeats five times a second. That the volume is stale is logged once, as an error.
+    tracing::debug!(term = ?recovery.term(), "this volume was rolled back; recovering its consensus votes");
     let mut replies = exchange(control, send);
     while let Some((from, message)) = replies.recv().await {
         let mut acceptor = control.acceptor.lock().await;

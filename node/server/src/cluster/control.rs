@@ -56,6 +56,8 @@ pub struct Control {
     pub configured_seeds: Vec<String>,
     /// The configured seeds, with each name resolved to all its addresses.
     pub seeds: RefCell<Vec<String>>,
+    /// The members' last known addresses, which outlast a restart.
+    pub stored_addresses: RefCell<BTreeMap<NodeId, String>>,
     /// The last reported reason why this node is not serving data, if any.
     pub not_serving: RefCell<Option<NotServingReason>>,
     /// Whether the node is still waiting for its peers to rule out a rollback of its volume.
@@ -95,6 +97,8 @@ pub struct Control {
     pub level_support: LevelSupport,
     /// Those that the members last confirmed, each with the nonce of its process.
     pub member_levels: RefCell<BTreeMap<NodeId, (u64, LevelSupport)>>,
+    /// When another node last reported that it refuses a member as too old.
+    pub reported_too_old: RefCell<BTreeMap<NodeId, Instant>>,
     pub rng: RefCell<SmallRng>,
     pub started: Instant,
 }

@@ -16,9 +16,9 @@ use kvasir_core::id::NodeId;
 use kvasir_core::ring::{Document, FeatureLevel, LevelSupport, SealedDocument};
 use tokio::time::{Instant, sleep};
 
-use super::ballots;
 use super::control::Control;
-use crate::peer::{CallError, CloseReason, Peers, REFUSAL_MEMORY, Reply, Request};
+use super::{ballots, older_members};
+use crate::peer::{CallError, CloseReason, Peers, Reply, Request};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,6 +34,7 @@ pub(super) async fn run(control: Rc<Control>) {
         }
         if let Some(newest) = newest {
             let is_ready = poll(&control, &newest).await > newest.feature_level;
+            older_members::report(&control, &newest);
             polls_ready = if is_ready { polls_ready + 1 } else { 0 };
             // Members take turns, so that their ballots do not preempt each other.
             let turn = newest.members.keys().position(|node| *node == control.identity.node);
@@ -168,17 +169,6 @@ pub fn status(control: &Control) -> Option<FeatureLevelStatus> {
         (current < supported).then_some(LevelBlocker { node, why })
     };
     let held_back_by = document.members.keys().filter_map(blocker).collect();
-    let refused = refused_members(control, &document);
+    let refused = older_members::refused(control, &document);
     Some(FeatureLevelStatus { current, supported, held_back_by, refused })
-}
-
-fn refused_members(control: &Control, document: &Document) -> Vec<NodeId> {
-    let (gossip, inbound) =
-        (control.gossip.borrow(), control.me.refused_as_too_old(REFUSAL_MEMORY));
-    let is_up = |node| gossip.contacts().any(|one| one.profile.id == node && one.status.is_up());
-    let is_refused = |node: &NodeId| {
-        inbound.contains(node)
-            || gossip.peer_address(*node).is_some_and(|at| control.peers.is_too_old(at))
-    };
-    document.members.keys().copied().filter(is_refused).filter(|node| !is_up(*node)).collect()
 }

@@ -21,13 +21,15 @@ pub const MARKS_FILE: &str = "marks";
 pub const HANDOVERS_FILE: &str = "handovers";
 pub const GENERATION_FILE: &str = "generation";
 pub const FENCES_FILE: &str = "fences";
+pub const INSTALLATION_FILE: &str = "installation";
 /// All files that the control thread keeps in the data directory.
-pub const FILES: [&str; 7] = [
+pub const FILES: [&str; 8] = [
     FILE,
     MARKS_FILE,
     HANDOVERS_FILE,
     GENERATION_FILE,
     FENCES_FILE,
+    INSTALLATION_FILE,
     stale_data::FILE,
     tenures::FILE,
 ];
@@ -58,6 +60,25 @@ pub enum IdentityError {
         "cannot read the handovers file. try: start with an empty data directory as a new node"
     )]
     Handovers,
+    #[error(
+        "cannot read the installation file. try: start with an empty data directory as a new node"
+    )]
+    Installation,
+}
+
+/// Reads the member file with the latest rollback marks. Blocks, so call it only at startup.
+pub fn load_state(files: &SmallFiles) -> Result<Option<AcceptorState>, IdentityError> {
+    files.load(FILE)?.map(|bytes| with_marks(files, AcceptorState::decode(&bytes)?)).transpose()
+}
+
+fn with_marks(
+    files: &SmallFiles,
+    mut state: AcceptorState,
+) -> Result<AcceptorState, IdentityError> {
+    if let Some(bytes) = files.load(MARKS_FILE)? {
+        state.merge_marks(&bytes)?;
+    }
+    Ok(state)
 }
 
 /// Reads the member file, creating it at the first startup, and durably increments the boot number.
@@ -66,13 +87,10 @@ pub fn establish(
     files: &SmallFiles,
     rng: &mut impl Rng,
 ) -> Result<(Identity, Acceptor), IdentityError> {
-    let mut state = match files.load(FILE)? {
-        Some(bytes) => AcceptorState::decode(&bytes)?,
-        None => AcceptorState::blank(NodeId::from_random(rng)),
+    let state = match load_state(files)? {
+        Some(state) => state,
+        None => with_marks(files, AcceptorState::blank(NodeId::from_random(rng)))?,
     };
-    if let Some(bytes) = files.load(MARKS_FILE)? {
-        state.merge_marks(&bytes)?;
-    }
     let acceptor = Acceptor::start(state);
     let files = files.at_level(acceptor.state().feature_level());
     files.replace_blocking(FILE, &acceptor.state().encode())?;

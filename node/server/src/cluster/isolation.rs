@@ -3,7 +3,8 @@
 //!
 //! A last survivor must not do that, because it still serves requests at the level `one`. So a lost
 //! member counts only if nothing suggests that it is dead: it was up until about the time at which
-//! this node lost its quorum, has not announced a stop, and has refused no connection.
+//! this node lost its quorum, has not announced a stop, and has refused no connection. A node that
+//! has not had a quorum since its start knows less, and counts every member that is silent.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +19,8 @@ const SAME_FAILURE_MS: u64 = 20_000;
 pub struct Isolation {
     /// The members that were up shortly before this node could last serve, and when.
     last_up_ms: BTreeMap<NodeId, u64>,
+    /// Whether this node has been able to serve since its start, or was told to try.
+    has_served: bool,
 }
 
 impl Isolation {
@@ -30,16 +33,21 @@ impl Isolation {
         now_ms: u64,
     ) -> bool {
         if can_serve(document, up.iter().copied()) {
+            self.has_served = true;
             self.last_up_ms.extend(up.iter().map(|node| (*node, now_ms)));
             self.last_up_ms.retain(|_, up_ms| *up_ms + SAME_FAILURE_MS >= now_ms);
             return false;
         }
-        can_serve(document, silent.filter(|node| self.last_up_ms.contains_key(node)))
+        can_serve(
+            document,
+            silent.filter(|node| !self.has_served || self.last_up_ms.contains_key(node)),
+        )
     }
 
     /// Takes the members that are lost now for dead.
     pub(super) fn forget_lost_members(&mut self) {
         self.last_up_ms.clear();
+        self.has_served = true;
     }
 }
 
@@ -142,9 +150,19 @@ mod tests {
     }
 
     #[test]
-    fn last_survivor_and_first_starter_are_not_cut_off() {
+    fn last_survivor_is_not_cut_off() {
         assert!(is_cut_off(&document("aaa"), &[(0, 3), (5, 2), (6, 1)]));
         assert!(!is_cut_off(&document("aaa"), &[(0, 3), (60, 2), (61, 1)]));
-        assert!(!is_cut_off(&document("aaa"), &[(0, 1)]));
+    }
+
+    #[test]
+    fn node_that_starts_is_cut_off_until_it_reaches_a_peer_or_knows_them_to_be_stopped() {
+        let (document, me) = (document("aaa"), Vec::from_iter(ids(0..1)));
+        assert!(is_cut_off(&document, &[(0, 1), (500, 1)]));
+        assert!(!is_cut_off(&document, &[(0, 1), (6, 2)]));
+        let mut isolation = Isolation::default();
+        assert!(!isolation.update(&document, (&me, ids(1..2)), 0), "one refuses connections");
+        isolation.forget_lost_members();
+        assert!(!isolation.update(&document, (&me, ids(1..3)), 0));
     }
 }

@@ -50,6 +50,8 @@ pub(super) fn publish(control: &Control) {
     let left = not_serving.as_ref().zip(formed.as_ref());
     let left =
         left.is_some_and(|(not_serving, formed)| not_serving.has_left(formed.ring.document()));
+    let is_starting = control.starting.get() || not_serving == Some(NotServingReason::Starting);
+    let is_cut_off = is_cut_off(control) && !is_starting;
     let view = ClusterView {
         me: control.identity.node,
         left,
@@ -61,7 +63,7 @@ pub(super) fn publish(control: &Control) {
         closed: control.closed.borrow().clone(),
         generation: control.replica.generation().current(),
         confirmed: control.confirmed.get(),
-        is_cut_off: is_cut_off(control),
+        is_cut_off,
         lacks_time: control.lacks_time(),
     };
     match (control.views.load().is_cut_off, view.is_cut_off) {
@@ -95,8 +97,13 @@ fn is_cut_off(control: &Control) -> bool {
     let silent = gossip.contacts().filter(is_down).filter(|contact| {
         !contact.leaving && !control.peers.has_stopped_listening(&contact.profile.addresses.peer)
     });
+    let (document, stored) = (formed.ring.document(), control.stored_addresses.borrow());
+    let unheard = document.members.keys().copied().filter(|node| {
+        let has_stopped = |address: &String| control.peers.has_stopped_listening(address);
+        gossip.peer_address(*node).is_none() && !stored.get(node).is_some_and(has_stopped)
+    });
     let mut isolation = control.isolation.borrow_mut();
-    isolation.update(formed.ring.document(), (&up, silent.map(id)), control.now_ms())
+    isolation.update(document, (&up, silent.map(id).chain(unheard)), control.now_ms())
 }
 
 /// Makes a node that is cut off take clients again, because no other node serves them.

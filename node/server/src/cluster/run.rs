@@ -66,6 +66,10 @@ fn handle_request(control: &Rc<Control>, control_request: ControlRequest) {
                     .map(|d| Bytes::from(d.to_arc().canonical())),
             ),
             Request::FeatureLevel => Reply::FeatureLevel(control.level_support),
+            Request::TooOld(nodes) => {
+                super::older_members::record_report(&control, &nodes);
+                Reply::Message(Bytes::new())
+            }
             other => {
                 let detail = format!("{} is not a control request", other.name());
                 Reply::Refused(Refusal::Malformed(detail))

@@ -6,6 +6,8 @@
 //!
 //! A member also stores the addresses of the others, to find them after a restart even if no seed
 //! responds. Unlike a seed, a stored address that leads to another cluster does not stop the node.
+//! They are used only at the address and on the machine where the node stored them. Anywhere else,
+//! the volume may be a copy that was started for a trial, and must not find the original cluster.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -14,6 +16,7 @@ use std::time::Duration;
 
 use futures_util::future::join;
 use kvasir_core::id::NodeId;
+use kvasir_storage::IoFailure;
 use tokio::time::{Instant, sleep};
 
 use super::control::Control;
@@ -21,6 +24,8 @@ use crate::peer::encode;
 use crate::small_files::SmallFiles;
 
 const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval until another node is found, since a pod's network may be ready only after it.
+const RESOLVE_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 const STORE_INTERVAL: Duration = Duration::from_secs(1);
 const PEERS_FILE: &str = "peers";
 /// One peer that responds is enough to learn of all others.
@@ -29,20 +34,38 @@ const PEERS_MAX: usize = 64;
 type Addresses = BTreeMap<NodeId, String>;
 
 pub(super) async fn run(control: Rc<Control>) {
-    let stored = is_on_its_machine(&control).then(|| load_peers(&control.files));
-    let stored = RefCell::new(stored.unwrap_or_default());
+    let stored = load_peers(&control.files);
+    if is_at_home(&control, &stored) {
+        control.stored_addresses.replace(stored);
+    } else if control.configured_seeds.is_empty() && stored.len() > 1 {
+        tracing::warn!(
+            "this node has a new address or machine, so only seeds can lead it to its cluster. try: \
+             set node.seeds"
+        );
+    }
+    let stored = &control.stored_addresses;
     update_gossip(&control, &stored.borrow());
-    join(resolve(&control, &stored), store_peers(&control, &stored)).await;
+    join(resolve(&control, stored), store_peers(&control, stored)).await;
 }
 
-/// On another machine, the volume may be a copy that was started for a trial. If that found the
-/// cluster, it could displace the real member.
-fn is_on_its_machine(control: &Control) -> bool {
+/// Returns the address at which the node last ran. Blocks, so call it only at startup.
+pub fn last_address(files: &SmallFiles, node: NodeId) -> Option<String> {
+    load_peers(files).remove(&node)
+}
+
+/// Blocks, so call it only at startup.
+pub(super) fn forget_peers(files: &SmallFiles) -> Result<(), IoFailure> {
+    files.replace_blocking(PEERS_FILE, &encode(&Addresses::new()))
+}
+
+fn is_at_home(control: &Control, stored: &Addresses) -> bool {
     let (document, members) = (control.newest(), control.gossip.borrow().members(control.now_ms()));
     let listed =
         document.as_ref().and_then(|document| document.members.get(&control.identity.node));
     let me = members.iter().find(|member| member.is_local);
-    listed.zip(me).is_some_and(|(listed, me)| listed.machine == me.labels.machine)
+    listed.zip(me).is_some_and(|(listed, me)| {
+        listed.machine == me.labels.machine && stored.get(&me.id) == Some(&me.addresses.peer)
+    })
 }
 
 async fn resolve(control: &Control, stored: &RefCell<Addresses>) {
@@ -58,7 +81,8 @@ async fn resolve(control: &Control, stored: &RefCell<Addresses>) {
             control.seeds.replace(seeds);
         }
         update_gossip(control, &stored.borrow());
-        sleep(RESOLVE_INTERVAL).await;
+        let is_alone = control.gossip.borrow().contacts().nth(1).is_none();
+        sleep(if is_alone { RESOLVE_RETRY_INTERVAL } else { RESOLVE_INTERVAL }).await;
     }
 }
 
@@ -97,7 +121,7 @@ async fn store_peers(control: &Control, stored: &RefCell<Addresses>) {
     }
 }
 
-/// Returns the last known addresses of the other members.
+/// Returns the last known addresses of this member and the others.
 fn peers(control: &Control, stored: &Addresses) -> Addresses {
     let (gossip, me) = (control.gossip.borrow(), control.identity.node);
     let document = control.newest().filter(|document| document.members.contains_key(&me));
@@ -106,5 +130,6 @@ fn peers(control: &Control, stored: &Addresses) -> Addresses {
         let address = gossip.peer_address(*node).or(stored.get(node).map(String::as_str))?;
         Some((*node, address.to_owned()))
     };
-    members.filter(|node| **node != me).filter_map(with_address).take(PEERS_MAX).collect()
+    let others = members.filter(|node| **node != me).filter_map(with_address).take(PEERS_MAX);
+    others.chain(document.as_ref().and_then(|_| with_address(&me))).collect()
 }

@@ -79,7 +79,8 @@ impl Hello {
         if other.node.is_nil() {
             return Err(CloseReason::InvalidHello);
         }
-        if other.node == self.node {
+        // A clone with its own identity keeps the IDs of the nodes.
+        if other.node == self.node && !self.is_of_other_cluster(other) {
             return Err(if other.boot_nonce == self.boot_nonce {
                 CloseReason::SelfConnection
             } else {
@@ -93,9 +94,13 @@ impl Hello {
         Ok(high)
     }
 
+    fn is_of_other_cluster(&self, other: &Self) -> bool {
+        !self.cluster.is_nil() && !other.cluster.is_nil() && self.cluster != other.cluster
+    }
+
     /// Checks what a new cluster document can change while a connection is open.
     fn check_cluster(&self, other: &Self) -> Result<(), CloseReason> {
-        if !self.cluster.is_nil() && !other.cluster.is_nil() && self.cluster != other.cluster {
+        if self.is_of_other_cluster(other) {
             return Err(CloseReason::OtherCluster { cluster: self.cluster });
         }
         let (supported, required) =
@@ -269,7 +274,7 @@ pub struct LocalHello {
 /// Maximum number of peers whose hellos are counted. Beyond it, all counts are reset.
 const TRACKED_PEERS_MAX: usize = 4_096;
 /// A refused node gossips with random members, so it may connect to this one only rarely.
-pub const REFUSAL_MEMORY: Duration = Duration::from_secs(600);
+const REFUSAL_MEMORY: Duration = Duration::from_secs(600);
 
 impl LocalHello {
     pub fn new(hello: Hello) -> Self {
@@ -308,10 +313,10 @@ impl LocalHello {
         reason.addressed_to(hello, &self.hello())
     }
 
-    /// Returns the nodes of any cluster whose last hello came `within` this time, and was too old.
-    pub fn refused_as_too_old(&self, within: Duration) -> Vec<NodeId> {
+    /// Returns the nodes of any cluster whose last hello was too old, and came lately.
+    pub fn refused_as_too_old(&self) -> Vec<NodeId> {
         let too_old = self.too_old.lock().unwrap_or_else(PoisonError::into_inner);
-        let recent = too_old.iter().filter(|(_, at)| at.elapsed() < within);
+        let recent = too_old.iter().filter(|(_, at)| at.elapsed() < REFUSAL_MEMORY);
         recent.map(|(node, _)| *node).collect()
     }
 
@@ -386,10 +391,12 @@ mod tests {
         let old = Hello { protocol_min: 2, protocol_max: 2, ..hello(2, 8, 9) };
         me.refuse(&old, me.hello().negotiate(&old).unwrap_err());
         tokio::time::advance(Duration::from_secs(120)).await;
-        assert_eq!(me.refused_as_too_old(REFUSAL_MEMORY), [old.node]);
-        assert_eq!(me.refused_as_too_old(Duration::from_secs(60)), []);
+        assert_eq!(me.refused_as_too_old(), [old.node]);
         me.record_hello(old.node);
-        assert_eq!(me.refused_as_too_old(REFUSAL_MEMORY), []);
+        assert_eq!(me.refused_as_too_old(), []);
+        me.refuse(&old, me.hello().negotiate(&old).unwrap_err());
+        tokio::time::advance(REFUSAL_MEMORY).await;
+        assert_eq!(me.refused_as_too_old(), [], "it may be lost for good");
     }
 
     #[test]

@@ -86,7 +86,7 @@ struct State {
     last_refused: Option<Instant>,
     /// Set if the last node reached at this address belongs to another cluster.
     other_cluster: Option<ClusterId>,
-    /// Set if the last dial reached a node that is too old for the cluster's feature level.
+    /// When a dial last reached a node that is too old for the cluster's feature level.
     too_old_at: Option<Instant>,
 }
 
@@ -302,9 +302,9 @@ impl Link {
 
     async fn run_connection(&self, shared: &Rc<PoolContext>) -> ConnectionEnd {
         let dialed = self.dial(shared).await;
-        self.state.borrow_mut().too_old_at =
-            matches!(dialed, Err(CallError::Refused(CloseReason::TooOld { .. })))
-                .then(Instant::now);
+        if matches!(dialed, Err(CallError::Refused(CloseReason::TooOld { .. }))) {
+            self.state.borrow_mut().too_old_at = Some(Instant::now());
+        }
         let (mut reader, mut writer, hello) = match dialed {
             Ok(dialed) => dialed,
             Err(error) => {

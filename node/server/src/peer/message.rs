@@ -115,6 +115,8 @@ pub enum Request {
     },
     /// Return this node's clocks. Since level 10.
     Time,
+    /// One-way: the sender refuses these members. Only for nodes that support level 10.
+    TooOld(Vec<NodeId>),
 }
 
 /// What a clear must know about one node's blocking pops in a bucket.
@@ -284,6 +286,7 @@ impl Request {
             | Self::FetchDocument { .. }
             | Self::FeatureLevel
             | Self::Time
+            | Self::TooOld(_)
             | Self::MoveReport => Class::Control,
             // Sent by the control thread, which has only control connections.
             Self::Usage { selection: UsageQuery::Node, .. } | Self::Inspect(_) => Class::Control,
@@ -308,6 +311,7 @@ impl Request {
             | Self::FetchDocument { .. }
             | Self::FeatureLevel
             | Self::Time
+            | Self::TooOld(_)
             | Self::MoveReport => None,
             // It is cheap, and a clear would take a refusal for silence and not wait for the pops.
             Self::PopReport { .. } => None,
@@ -358,6 +362,7 @@ impl Request {
             Self::Inspect(_) => "inspect",
             Self::FeatureLevel => "feature_level",
             Self::Time => "time",
+            Self::TooOld(_) => "too_old",
             Self::Recover(_) => "recover",
             Self::PopReport { .. } => "pop_report",
             Self::Sum(_) => "sum",

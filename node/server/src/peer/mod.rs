@@ -42,7 +42,7 @@ pub use batch_call::BatchCall;
 pub use body::{BodyError, encode};
 pub use frame::{Class, HEADER_BYTES, Route};
 pub use handler::{PeerHandler, RequestHead};
-pub use handshake::{CloseReason, Hello, LocalHello, REFUSAL_MEMORY};
+pub use handshake::{CloseReason, Hello, LocalHello};
 pub use inspection::Inspection;
 pub use link::PeerReply;
 pub use listener::{ListenerLimits, PeerListener};

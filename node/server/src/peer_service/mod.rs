@@ -116,6 +116,7 @@ impl PeerService {
             | Request::Ballot(_)
             | Request::FetchDocument { .. }
             | Request::Recover(_)
+            | Request::TooOld(_)
             | Request::FeatureLevel => Ok(self.control.call(from, request).await),
             Request::Scan(scan) => self.scan(origin, scan, deadline).await,
             Request::Sum(subtree) => self.sum(origin, subtree).await,

@@ -1,4 +1,4 @@
-//! The parts of Pub/Sub that need no network. `cargo test --test sim pubsub::` has the rest.
+//! The parts of Pub/Sub that need no network. `cargo test --test suite pubsub::` has the rest.
 
 use std::rc::Rc;
 use std::sync::Arc;

@@ -13,6 +13,7 @@ pub mod access_file;
 pub mod admin;
 mod background;
 mod closed;
+mod copies;
 mod dns;
 mod first_start;
 pub mod logging;
@@ -58,9 +59,16 @@ pub const EXIT_DATA: u8 = 65;
 /// The disk failed (`EX_IOERR`).
 pub const EXIT_DISK: u8 = 74;
 
-/// Runs a node until it is stopped. `faults` apply to its traffic to peers. With `single_node`, it
-/// forms a cluster by itself.
-pub fn run(config: Config, faults: Faults, single_node: bool) -> ExitCode {
+/// The options of `kvasir serve` that are no settings.
+pub struct Options {
+    /// Whether the node forms a cluster by itself.
+    pub single_node: bool,
+    /// The name of the copy of a cluster that the data directory is for.
+    pub clone: Option<String>,
+}
+
+/// Runs a node until it is stopped. `faults` apply to its traffic to peers.
+pub fn run(config: Config, faults: Faults, options: Options) -> ExitCode {
     if let Err(error) = logging::start(&config.log) {
         eprintln!("kvasir serve: {error}");
         return ExitCode::from(2);
@@ -68,7 +76,7 @@ pub fn run(config: Config, faults: Faults, single_node: bool) -> ExitCode {
     disable_huge_pages();
     let ended = match stopped::is_requested(&config) {
         true => stay_stopped(&config),
-        false => start(config, faults, single_node),
+        false => start(config, faults, options),
     };
     match ended {
         Ok(code) => code,
@@ -106,7 +114,7 @@ fn exit_code(error: &StartError) -> u8 {
         | StartError::Identity(Open(OpenError::Io(_)) | Write(_)) => EXIT_DISK,
         StartError::Store(OpenError::Damaged(_))
         | StartError::Identity(Open(_) | State(_) | Tenures) => EXIT_DATA,
-        StartError::Upgrade(_) => 2,
+        StartError::Upgrade(_) | StartError::Copy(_) => 2,
         _ => 1,
     }
 }
@@ -154,7 +162,7 @@ fn stay_stopped(config: &Config) -> Result<ExitCode, StartError> {
     })
 }
 
-fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, StartError> {
+fn start(config: Config, faults: Faults, options: Options) -> Result<ExitCode, StartError> {
     let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let workers = config.workers.threads(cores);
     let (config, workers) = memory::fit(with_default_machine(config), workers, memory::limit());
@@ -168,6 +176,7 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
         // only the signals that it handles.
         let mut signals = Signals::new()?;
         upgrade::check(&config, &world(0)).await?;
+        copies::check(&config, &world(0), options.clone).await?;
         let opening = open_in_background(config.clone(), world.clone(), draining)?;
         let opened = tokio::select! {
             biased;
@@ -205,7 +214,7 @@ fn start(config: Config, faults: Faults, single_node: bool) -> Result<ExitCode, 
             workers,
             "the node is up"
         );
-        first_start::run(&control, single_node).await?;
+        first_start::run(&control, options.single_node).await?;
         let handles = (shared.clone(), control.clone());
         let maintenance_task =
             tokio::task::spawn_local(async move { node::maintain_stores(&handles.0, &handles.1).await });

@@ -101,6 +101,12 @@ pub enum StartError {
     Listen { address: String, error: std::io::Error },
     #[error("{0}")]
     Upgrade(#[from] upgrade::SkippedUpgrade),
+    #[error(
+        "this node is already running at {0}, so this data directory is a copy. Nothing was \
+         changed. try: to run a copy of the cluster, start each of its nodes with --clone NAME and \
+         with seeds of the copy; to move the node here, stop it there first"
+    )]
+    Copy(String),
     #[error("--single-node: {0}")]
     SingleNode(String),
     #[error("gossip: {0}")]
@@ -219,7 +225,7 @@ fn open_serial_state(
     Ok(Arc::new(coordinator::SerialState::new(acceptor, random, config.reclaim.min_age.0)))
 }
 
-fn data_directory(dir: &Path, world: &World) -> Result<SmallFiles, StartError> {
+pub(super) fn data_directory(dir: &Path, world: &World) -> Result<SmallFiles, StartError> {
     // Sync the parent too, because a crash that loses the directory would lose the node's identity.
     let parent = dir.parent().unwrap_or(Path::new(""));
     let created = world.disk.create_dir(dir).and_then(|()| world.disk.sync_dir(parent));
@@ -312,6 +318,7 @@ pub fn control(
         net: world.net.clone(),
         configured_seeds: config.node.seeds.clone(),
         seeds: RefCell::new(config.node.seeds.clone()),
+        stored_addresses: RefCell::default(),
         not_serving: RefCell::new(None),
         starting: Cell::new(true),
         confirmed: Cell::new(false),
@@ -333,6 +340,7 @@ pub fn control(
         awaits_era: Cell::new(false),
         level_support: upgrade::level_support(config),
         member_levels: RefCell::default(),
+        reported_too_old: RefCell::default(),
         rng: RefCell::new(SmallRng::seed_from_u64(world.seed ^ 0xc0)),
         started: Instant::now(),
     };

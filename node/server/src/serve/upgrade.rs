@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::cluster::{Control, feature_level, identity};
 use crate::config::Config;
 use crate::edge::bounds;
-use crate::peer::{Hello, LocalHello, Peers, REFUSAL_MEMORY};
+use crate::peer::{Hello, LocalHello, Peers};
 use crate::world::World;
 
 /// A seed that has not responded by then counts as stopped.
@@ -77,7 +77,7 @@ pub(super) async fn check(config: &Config, world: &World) -> Result<(), SkippedU
 pub(super) async fn watch(control: &Control) -> SkippedUpgrade {
     let is_older = |node: &&NodeId| {
         let levels = control.member_levels.borrow();
-        control.me.refused_as_too_old(REFUSAL_MEMORY).contains(node)
+        control.me.refused_as_too_old().contains(node)
             || levels.get(node).is_some_and(|(_, support)| support.allowed() < FeatureLevel::OLDEST)
     };
     loop {

@@ -1,7 +1,7 @@
-//! Tests of the store on a real directory. `larger_than_memory.rs` is an executable of its own,
-//! because it measures the memory of its process.
+//! Tests of the store on a real directory.
 
 #![allow(clippy::unwrap_used)]
 
 mod fixture;
+mod larger_than_memory;
 mod threads;

@@ -3,6 +3,8 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use kvasir::peer::frame::Class;
 use kvasir::peer::{CloseReason, Hello};
@@ -27,16 +29,25 @@ fn assert_refused(nodes: &Nodes, settings: &[&str], cause: &str) {
     );
 }
 
-/// Listens at an address, and answers every hello as 0.8 answers that of a later version.
-fn start_seed_of_0_8(address: &str) {
+/// Listens at an address, and answers every hello as 0.8 answers that of a later version. Returns
+/// the function that stops it.
+fn start_seed_of_0_8(address: &str) -> impl FnOnce() + use<> {
     let seed = TcpListener::bind(address).unwrap();
+    let (address, stopped) = (seed.local_addr().unwrap(), Arc::new(AtomicBool::new(false)));
     let refusal = CloseReason::Protocol { min: 2, max: 2 }.frame(Class::Control);
-    std::thread::spawn(move || {
-        for mut stream in seed.incoming().flatten() {
+    let stop = stopped.clone();
+    let thread = std::thread::spawn(move || {
+        for mut stream in seed.incoming().flatten().take_while(|_| !stopped.load(Relaxed)) {
             // The node may have exited.
             stream.read(&mut [0; 1024]).and_then(|_| stream.write_all(&refusal)).ok();
         }
     });
+    move || {
+        stop.store(true, Relaxed);
+        // This wakes the listener, unless a node has already done so.
+        TcpStream::connect(address).ok();
+        thread.join().unwrap();
+    }
 }
 
 /// Connects to node 0 as a node of 0.8, and returns the response.
@@ -59,8 +70,9 @@ fn hold_at_level_8_is_refused_and_changes_nothing() {
 fn start_beside_a_seed_of_0_8_is_refused_and_changes_nothing() {
     let nodes = unpack(&archive("483c531"));
     let address = nodes.address(2, Port::Peer);
-    start_seed_of_0_8(&address);
+    let stop_seed = start_seed_of_0_8(&address);
     assert_refused(&nodes, &[], &format!("its seed {address} runs a version before 0.9"));
+    stop_seed();
 }
 
 #[test]
@@ -119,15 +131,26 @@ fn minority_at_level_8_serves_nothing_until_a_majority_has_raised_it() {
     let status = nodes.json(0, "/v1/status");
     assert_eq!(status["featureLevel"]["refused"], json!([late]));
     assert!(status["next"]["text"].as_str().unwrap().ends_with("same data directory"), "{status}");
+
+    // Node 2 has not met it, and must not give it up either.
+    eventually(|| {
+        let status = nodes.json(2, "/v1/status");
+        (status["featureLevel"]["refused"] == json!([late])).then_some(()).ok_or(status.to_string())
+    });
+    let leave = json!({"id": "out", "kind": "leave", "node": late});
+    for request in
+        [format!("operations {leave}"), format!("cluster/recover {}", json!({"lost": [late]}))]
+    {
+        let (_, _, body) = nodes.http(2, Port::Admin, &format!("POST /v1/{request}")).unwrap();
+        assert!(body.contains("member_too_old"), "{body}");
+    }
 }
 
 #[test]
 fn empty_node_forms_no_cluster_beside_a_node_of_0_8() {
     for is_seed in [true, false] {
         let mut nodes = Nodes::new(KVASIR, "127.0.0.1");
-        if is_seed {
-            start_seed_of_0_8(&nodes.address(1, Port::Peer));
-        }
+        let stop_seed = is_seed.then(|| start_seed_of_0_8(&nodes.address(1, Port::Peer)));
         nodes.start(0, &[]);
         let own = nodes.json(0, "/v1/status")["answeredBy"].clone();
         if !is_seed {
@@ -136,8 +159,18 @@ fn empty_node_forms_no_cluster_beside_a_node_of_0_8() {
         let log = || std::fs::read_to_string(nodes.folder().join("log-0")).unwrap();
         eventually(|| log().contains("before 0.9").then_some(()).ok_or_else(log));
         let init = json!({"clusterName": "c", "replication": {"dc1": 1}, "nodes": [own]});
-        let (status, _, body) =
-            nodes.http(0, Port::Admin, &format!("POST /v1/cluster/init {init}")).unwrap();
-        assert!(status == 503 && body.contains("upgrade that cluster"), "{body}");
+        let init = format!("POST /v1/cluster/init {init}");
+        let (status, _, body) = nodes.http(0, Port::Admin, &init).unwrap();
+        assert!(status == 409 && body.contains("upgrade that cluster"), "{body}");
+
+        let Some(stop_seed) = stop_seed else { continue };
+        stop_seed();
+        std::thread::sleep(std::time::Duration::from_secs(3));
+        assert_eq!(nodes.http(0, Port::Admin, &init).unwrap().0, 409, "it is being upgraded");
+        nodes.start(1, &[]);
+        eventually(|| match nodes.http(0, Port::Admin, &init)? {
+            (200..300, _, _) => Ok(()),
+            (_, _, body) => Err(body),
+        });
     }
 }

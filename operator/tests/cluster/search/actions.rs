@@ -34,6 +34,16 @@ pub enum Action {
     LoseVolume,
     /// Cuts the power of a Kubernetes node, or restores it.
     SwitchPower,
+    /// Deletes the PVC of one running pod, or of all.
+    DeleteClaims,
+    /// Allows no more pods than there are, or lifts that limit.
+    Quota,
+    /// Rolls the spec back to one with a single copy.
+    RollBack,
+    /// Deletes the resource, applies a wrong manifest, does as it is told, and corrects that.
+    Recreate,
+    /// Sets an annotation that was printed for an earlier state.
+    Annotate,
     FillDisk,
     StallMoves,
     CrashOperator,
@@ -43,7 +53,7 @@ pub enum Action {
 use Action::*;
 
 pub const ALWAYS: [Action; 3] = [Evict, Revert, Wait];
-pub const ALL: [Action; 19] = [
+pub const ALL: [Action; 24] = [
     Scale,
     RenameRack,
     SwitchPower,
@@ -63,20 +73,25 @@ pub const ALL: [Action; 19] = [
     FillDisk,
     StallMoves,
     CrashOperator,
+    DeleteClaims,
+    Quota,
+    RollBack,
+    Recreate,
+    Annotate,
 ];
 
 impl Search {
-    fn spec(&self) -> Value {
+    pub(super) fn spec(&self) -> Value {
         self.bench.object("kvclusters", NAME).expect("it exists")["spec"].clone()
     }
 
     /// Sets a field of the spec to `on`, or to `off` if it has that value already.
-    fn toggle(&mut self, pointer: &str, on: Value, off: Value) {
+    pub(super) fn toggle(&mut self, pointer: &str, on: Value, off: Value) {
         let value = if self.spec().pointer(pointer) == Some(&on) { off } else { on };
         self.set(pointer, value);
     }
 
-    fn set(&mut self, pointer: &str, value: Value) {
+    pub(super) fn set(&mut self, pointer: &str, value: Value) {
         self.log.push(format!("{pointer} = {value}"));
         self.specs.push(self.spec());
         let fields = pointer.split('/').skip(1);
@@ -122,6 +137,7 @@ impl Search {
             }
             (StopPod, _) => self.set("/stoppedPod", Value::Null),
             (Revert, _) => self.revert(),
+            (DeleteClaims | Quota | RollBack | Recreate | Annotate, _) => self.err(action).await?,
             (StallMoves, _) => {
                 self.bench.world.nodes().moves_stalled ^= true;
                 self.log.push(format!("moves stall: {}", self.bench.world.nodes().moves_stalled));
@@ -175,7 +191,8 @@ impl Search {
                     bench.delete("persistentvolumeclaims", &format!("data-{pod}"));
                 }
             }
-            Preempt => {
+            // Nothing can keep the volume of a deleted claim from going with its pod.
+            Preempt if checks::deleted_claims(bench) == 0 => {
                 self.log.push(format!("{action:?} {pod}"));
                 bench.delete("pods", pod);
             }
@@ -211,10 +228,15 @@ impl Search {
         if has_moved {
             self.bench.world.add_kube_node("spare");
         }
-        let workers = self.workers as u64;
+        if has_moved || self.racks != json!([]) {
+            self.bench.world.faults().pod_quota = None;
+        }
+        let workers =
+            self.workers.min(self.bench.world.faults().pod_quota.unwrap_or(usize::MAX)) as u64;
         self.bench.edit(|spec| {
             spec["nodes"] = json!(spec["nodes"].as_u64().expect("a number").min(workers));
             (spec["paused"], spec["hibernated"]) = (json!(false), json!(false));
+            spec["replication"]["factors"][0]["factor"] = json!(3);
             (spec["config"], spec["stoppedPod"]) = (json!({}), Value::Null);
             if spec["image"] == MISSING_IMAGE {
                 spec["image"] = json!(OWN_IMAGE);
@@ -226,7 +248,9 @@ impl Search {
                 return Ok(());
             }
             let advice = self.bench.message("Degraded") + " " + &self.bench.message("Progressing");
-            let Some((_, rest)) = advice.split_once("kubectl delete pvc/data-") else { break };
+            let Some((_, rest)) = advice.split_once("kubectl delete -n default pvc/data-") else {
+                break;
+            };
             let pod = rest.split(' ').next().unwrap_or_default();
             self.log.push(format!("as advised, delete {pod} and its volume"));
             if checks::member_on_volume(&self.bench, pod).is_some() {

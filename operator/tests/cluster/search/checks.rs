@@ -44,6 +44,29 @@ pub fn member_on_volume(bench: &TestBench, pod: &str) -> Option<NodeId> {
     bench.world.nodes().document()?.members.contains_key(&id).then_some(id)
 }
 
+/// Counts the claims that are being deleted.
+pub fn deleted_claims(bench: &TestBench) -> usize {
+    let claims = bench.world.api.state().store.list(by_plural("persistentvolumeclaims"), NS);
+    claims.iter().filter(|(_, claim)| is_terminating(claim)).count()
+}
+
+/// Checks that the data is all there, in three copies, and as protected as at the start.
+pub fn data_is_safe(bench: &TestBench, is_locked: bool) -> Result<(), Finding> {
+    let has_all_data = bench.has_all_data();
+    let nodes = bench.world.nodes();
+    let document = nodes.document().expect("it was formed");
+    let violations = [
+        (!document.recoveries.given_up.is_empty(), "an intact member was given up"),
+        (document.replication["dc1"] != 3, "copies were removed without a confirmation"),
+        (!has_all_data, "acknowledged writes are lost"),
+        (is_locked && nodes.has_open_node(), "the data is open"),
+    ];
+    violations
+        .into_iter()
+        .find(|(is_true, _)| *is_true)
+        .map_or(Ok(()), |(_, it)| Err(it.to_owned()))
+}
+
 /// Checks each request of the operator, in addition to the guards that all tests have.
 pub fn guard_requests(world: &Arc<World>) {
     let weak = Arc::downgrade(world);
@@ -67,7 +90,8 @@ pub fn always(bench: &TestBench) -> Result<(), Finding> {
     let must_retain = cluster["spec"]["storage"]["retention"]["whenDeleted"] == "Retain"
         && cluster["status"]["observedGeneration"] == cluster["metadata"]["generation"];
     let claims = bench.world.api.state().store.list(by_plural("persistentvolumeclaims"), NS);
-    match claims.iter().find(|(_, claim)| claim["metadata"]["ownerReferences"][0].is_object()) {
+    let mut kept = claims.iter().filter(|(_, claim)| !is_terminating(claim));
+    match kept.find(|(_, claim)| claim["metadata"]["ownerReferences"][0].is_object()) {
         Some((claim, _)) if must_retain => {
             Err(format!("{} would be deleted with the cluster, despite Retain", claim.name))
         }

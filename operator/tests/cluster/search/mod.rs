@@ -2,8 +2,9 @@
 //!
 //! A cluster runs on few Kubernetes nodes with local disks. Each seed interleaves good and bad
 //! changes of its spec with evictions, lost volumes, full disks, power cuts and crashes of the operator
-//! (`actions`), and checks after every step (`checks`):
+//! (`actions`), and with an administrator's `mistakes`. It checks after every step (`checks`):
 //!
+//! - No write is lost, no copy removed, no member given up, and no locked data opened.
 //! - No volume is deleted, or would be with the cluster, against the spec.
 //! - Nothing that the operator does or allows takes a quorum away.
 //! - A bad change reaches at most one member.
@@ -13,7 +14,9 @@
 
 mod actions;
 mod checks;
+mod mistakes;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use kvasir_operator::planted::{self, Bug};
@@ -21,6 +24,7 @@ use proptest::prelude::Rng;
 use proptest::test_runner::{RngAlgorithm, TestRng};
 use serde_json::{Value, json};
 
+use crate::moving::converge;
 use crate::operator::{NAME, OperatorRun, TestBench};
 
 const ACTIONS_PER_SEED: usize = 24;
@@ -40,6 +44,9 @@ struct Search {
     racks: Value,
     /// The earlier specs, to which a change may revert.
     specs: Vec<Value>,
+    /// The annotations that the conditions have printed.
+    printed: BTreeSet<String>,
+    is_locked: bool,
     log: Vec<String>,
 }
 
@@ -53,7 +60,9 @@ impl Search {
         let run = bench.new_run(None);
         let cluster = bench.object("kvclusters", NAME).expect("it exists");
         let racks = cluster["spec"]["topology"]["racks"].clone();
-        Self { bench, run, random, workers, racks, specs: Vec::new(), log: Vec::new() }
+        let is_locked = cluster["spec"]["access"].is_object();
+        let (specs, printed, log) = Default::default();
+        Self { bench, run, random, workers, racks, specs, printed, is_locked, log }
     }
 
     fn below(&mut self, limit: usize) -> usize {
@@ -91,7 +100,9 @@ impl Search {
             self.log.push("the operator crashes".to_owned());
             self.run = self.bench.new_run(None);
         }
+        checks::data_is_safe(&self.bench, self.is_locked)?;
         checks::always(&self.bench)?;
+        self.remember_advice();
         Ok(outcome == Some(true))
     }
 
@@ -133,6 +144,10 @@ async fn search(seeds: Range<u64>, about: &str, limit: usize) -> Vec<String> {
         });
         starts.push((start.await, workers));
     }
+    // Locked by its spec and not by default, like a cluster of an earlier version.
+    let (locked, _) = &starts[2];
+    locked.edit(|spec| (spec["access"], spec["unauthenticated"]) = (json!({}), json!(false)));
+    converge(locked).await;
     let mut reports = Vec::new();
     for seed in seeds {
         let (start, workers) = &starts[seed as usize % starts.len()];
@@ -203,4 +218,34 @@ async fn finds_restart_beside_a_full_disk() {
 #[ignore = "long simulation: tests/run slow"]
 async fn finds_bad_change_in_two_pods() {
     assert_is_found(Bug::TrustNewTemplates, "a bad change has reached").await;
+}
+
+#[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
+async fn finds_loss_of_volumes_that_were_being_deleted() {
+    assert_is_found(Bug::IgnoreDeletedClaims, "writes are lost").await;
+}
+
+#[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
+async fn finds_recovery_by_a_dormant_annotation() {
+    assert_is_found(Bug::KeepConfirmations, "was given up").await;
+}
+
+#[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
+async fn finds_rollback_that_removes_copies() {
+    assert_is_found(Bug::RemoveUnasked, "copies were removed").await;
+}
+
+#[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
+async fn finds_deadlock_under_a_quota() {
+    assert_is_found(Bug::IgnoreQuotas, "does not become ready").await;
+}
+
+#[tokio::test]
+#[ignore = "long simulation: tests/run slow"]
+async fn finds_reinstall_that_opens_the_data() {
+    assert_is_found(Bug::ForgetProtection, "the data is open").await;
 }

@@ -30,6 +30,8 @@ pub struct InjectedFaults {
     pub missing_images: BTreeSet<String>,
     /// Images with which no pod is admitted.
     pub refused_images: BTreeSet<String>,
+    /// The number of pods that a ResourceQuota allows.
+    pub pod_quota: Option<usize>,
     /// The pod name and image of each container that is in a crash loop.
     pub crashing: BTreeSet<(String, String)>,
     /// Pods that run but do not become ready.

@@ -28,14 +28,20 @@ fn reconcile(store: &mut Store, key: &Key, set: &Value, faults: &InjectedFaults)
     let strategy = text(set, "/spec/updateStrategy/type");
     assert_eq!(strategy, "OnDelete", "the operator decides which pod is replaced when");
     let desired = set["spec"]["replicas"].as_u64().unwrap_or(1);
+    let mut is_over_quota = false;
     for ordinal in 0..desired {
         let pod =
             Key { kind: by_plural("pods"), ..sibling_key(key, &format!("{}-{ordinal}", key.name)) };
         create_claims(store, key, set, ordinal);
         let image = text(set, "/spec/template/spec/containers/0/image");
-        if store.get(&pod).is_none() && !faults.refused_images.contains(image) {
-            let object = new_pod(key, set, ordinal);
-            store.create(pod, object).expect("the object does not exist");
+        if store.get(&pod).is_some() || faults.refused_images.contains(image) {
+            continue;
+        }
+        if faults.pod_quota.is_some_and(|quota| store.list(pod.kind, "").len() >= quota) {
+            is_over_quota = true;
+            report_quota(store, key, set);
+        } else {
+            store.create(pod, new_pod(key, set, ordinal)).expect("the object does not exist");
         }
     }
     adopt_orphans(store, key, set);
@@ -45,7 +51,8 @@ fn reconcile(store: &mut Store, key: &Key, set: &Value, faults: &InjectedFaults)
         .into_iter()
         .filter(|(_, pod)| pod["metadata"]["ownerReferences"][0]["uid"] == *uid)
         .collect();
-    for (pod, object) in &owned_pods {
+    // The real controller gives up at a pod that it cannot create.
+    for (pod, object) in owned_pods.iter().filter(|_| !is_over_quota) {
         if ordinal(&pod.name) >= desired && !is_terminating(object) {
             let is_running = object["spec"].get("nodeName").is_some();
             store.mark_deleted(pod, is_running).expect("listed above");
@@ -65,6 +72,16 @@ fn reconcile(store: &mut Store, key: &Key, set: &Value, faults: &InjectedFaults)
         "currentRevision": current, "updateRevision": newest, "collisionCount": 0,
     });
     set_status(store, key, status);
+}
+
+fn report_quota(store: &mut Store, key: &Key, set: &Value) {
+    let uid = text(set, "/metadata/uid");
+    let event = Key { kind: by_plural("events"), ..sibling_key(key, &format!("quota-{uid}")) };
+    let body =
+        json!({"regarding": {"uid": uid}, "reason": "FailedCreate", "note": "exceeded quota"});
+    if store.get(&event).is_none() {
+        store.create(event, body).expect("the object does not exist");
+    }
 }
 
 fn adopt_orphans(store: &mut Store, key: &Key, set: &Value) {

@@ -16,8 +16,8 @@ use kvasir_tests::sim::inline_blocking;
 use tempfile::TempDir;
 
 use super::world::World;
-use crate::backup::ClientFactory;
-use crate::database::sleep_secs;
+use crate::sim::backup::ClientFactory;
+use crate::sim::database::sleep_secs;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// A command that fails because of a fault is retried, as the manual advises.

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use super::client::{BatchMode, Client, Outcome};
 use super::faults::Fault;
 use super::world::{Phase, World};
-use crate::database::MANY_KEYS;
+use crate::sim::database::MANY_KEYS;
 
 /// The substring that identifies requests for database 1 in the history.
 const SUBJECT: &str = "/1 ";

@@ -10,7 +10,7 @@ use kvasir_tests::load::{HttpClient, RedisClient};
 use tokio::time::Instant;
 
 use super::world::World;
-use crate::database::reply_text;
+use crate::sim::database::reply_text;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 pub const NO_SUCH_KEY: &str = "-ERR no such key";

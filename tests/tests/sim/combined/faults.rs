@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep_until};
 
 use super::world::{Phase, World};
 use super::{reuse, suspensions};
-use crate::database::{Database, sleep_secs};
+use crate::sim::database::{Database, sleep_secs};
 
 /// Long enough for gossip to declare a silent node down, so that fallback replicas are used.
 pub const DURATION: Duration = Duration::from_secs(15);

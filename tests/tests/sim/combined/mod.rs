@@ -175,7 +175,7 @@ fn check(levels: Levels, seeds: Range<u64>) {
         if let Some(report) = history.report() {
             panic!(
                 "seed {seed}:\n{report}\nreplay: KVASIR_FIRST_SEED={seed} KVASIR_SEEDS=1 \
-                 cargo test --test sim combined::{test} -- --include-ignored"
+                 cargo test --test suite sim::combined::{test} -- --include-ignored"
             );
         }
         for (name, count) in history.counts() {

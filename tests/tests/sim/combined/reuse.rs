@@ -16,7 +16,7 @@ use super::expiry::DISTANT_MS;
 use super::faults::{self, Fault};
 use super::snapshot::Fields;
 use super::world::{Phase, World};
-use crate::database::{Database, sleep_secs};
+use crate::sim::database::{Database, sleep_secs};
 
 pub const ERASING: &str = "a key can be reused while its owners erase it";
 pub const ERASED: &str = "a key can be reused after a crash undid its erasure";

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use super::client::Client;
 use super::world::{Phase, World};
-use crate::database::sleep_secs;
+use crate::sim::database::sleep_secs;
 
 const CONTEXT: &str = "x-kvasir-context";
 /// The `wait` of each request. A change whose notifications are lost is found when the wait ends.

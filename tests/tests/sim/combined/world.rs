@@ -17,7 +17,7 @@ use super::client::Client;
 use super::faults::Fault;
 use super::history::{History, PHASE_PREFIX};
 use super::snapshot::Snapshot;
-use crate::database::{Database, let_merge};
+use crate::sim::database::{Database, let_merge};
 
 /// Node settings only.
 const SETTINGS: &[&str] = &[

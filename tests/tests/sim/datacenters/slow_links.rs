@@ -8,7 +8,7 @@ use kvasir_tests::sim::{Sim, run};
 use tokio::time::{Instant, sleep};
 
 use super::{hosts, parse_json, sum_metric, wait_until_down};
-use crate::database::{Database, sleep_secs};
+use crate::sim::database::{Database, sleep_secs};
 
 const ROUND_TRIP: Duration = Duration::from_millis(80);
 const LONG_ROUND_TRIP: Duration = Duration::from_millis(200);

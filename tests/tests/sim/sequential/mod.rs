@@ -16,7 +16,7 @@ use kvasir_tests::sim::{ALL_LARGE, NetworkConditions, run, seeds};
 use rand::RngExt;
 use tokio::time::sleep;
 
-use crate::database::{Database, let_merge};
+use crate::sim::database::{Database, let_merge};
 use model::Redis;
 use requests::{Form, KEYS, Requests};
 

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::DETECTION;
 use super::world::{Fault, World};
-use crate::backup::{ClientFactory, target};
+use crate::sim::backup::{ClientFactory, target};
 
 const KEYS: u64 = 200;
 const TIMEOUT: Duration = Duration::from_secs(600);

@@ -6,7 +6,6 @@
 //! attempt.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
 
 use kvasir_admin_api::problem::code;
 use kvasir_admin_api::text::{named, short_id};
@@ -23,9 +22,6 @@ use rand::Rng;
 
 use super::{Changes, RESPONSE_TIMEOUT, member, problem, to_json};
 use crate::cluster::{ballots, feature_level};
-
-/// An older node that has not connected for this long counts as stopped.
-const OLDER_PEER_SILENCE: Duration = Duration::from_secs(60);
 
 const JOIN_INSTEAD: &str = "add this node to that cluster with `kvasir ring apply join`; a separate \
                             cluster needs its own nodes and node.seeds";
@@ -192,20 +188,18 @@ impl Changes {
         not_ready(detail, nodes, JOIN_INSTEAD)
     }
 
-    /// Gossip cannot discover the cluster of a peer whose version is too old to talk to.
+    /// Gossip cannot discover the cluster of a peer whose version is too old to talk to. One that
+    /// has stopped still counts, since it is probably being upgraded.
     fn check_no_older_peer(&self) -> ApiResult<()> {
         let seeds = self.0.seeds.borrow();
         let older_seeds = seeds.iter().filter(|seed| self.0.peers.is_too_old(seed)).cloned();
-        let inbound = self
-            .0
-            .me
-            .refused_as_too_old(OLDER_PEER_SILENCE)
-            .into_iter()
-            .map(|node| node.to_string());
+        let inbound = self.0.me.refused_as_too_old().into_iter().map(|node| node.to_string());
         let older = Vec::from_iter(older_seeds.chain(inbound));
         let Some(first) = older.first() else { return Ok(()) };
         let detail = format!("the peer {first} runs a version before 0.9, and may have a cluster");
-        not_ready(detail, older, UPGRADE_FIRST)
+        // Not `nodes_not_ready`, on which the command line waits: no wait makes this request right.
+        let problem = Problem::new(code::FEATURE_LEVEL_TOO_LOW, detail).hint(UPGRADE_FIRST);
+        Err(Box::new(problem.fact("nodes", older)))
     }
 }
 

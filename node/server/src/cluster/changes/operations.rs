@@ -21,7 +21,7 @@ use kvasir_core::ring::{Document, Member, Operation, OperationRecord, Partition,
 use super::{Changes, member, problem};
 use crate::cluster::driver::{REPORT_TIMEOUT, fetch_reports};
 use crate::cluster::errors::ProposeError;
-use crate::cluster::feature_level;
+use crate::cluster::{feature_level, older_members};
 
 const CONFLICTS_MAX: u32 = 5;
 
@@ -206,6 +206,7 @@ impl Changes {
                 format!("`replication` omits data center {name}; to remove it, set it to 0");
             return problem(code::BAD_REQUEST, detail);
         }
+        self.check_not_refused(newest, |node| request.departing() == Some(node))?;
         self.check_can_leave(request)?;
         self.check_majority(newest, request)?;
         self.check_new_member(newest, request).await?;
@@ -326,6 +327,23 @@ impl Changes {
             return Err(Box::new(problem.hint(format!("upgrade it to version 0.{level}"))));
         }
         Ok(())
+    }
+
+    /// Rejects giving up a member that counts as down only because its version is too old.
+    pub(super) fn check_not_refused(
+        &self,
+        newest: &Document,
+        is_given_up: impl Fn(NodeId) -> bool,
+    ) -> ApiResult<()> {
+        let mut refused = older_members::refused(&self.0, newest).into_iter();
+        let Some(node) = refused.find(|node| is_given_up(*node)) else { return Ok(()) };
+        let detail = format!(
+            "node {node} is refused as too old, and may hold writes that no other node has"
+        );
+        let hint = "start it on this version, with the same data directory; if that is lost, \
+                    repeat this once the node has been stopped for 11 minutes";
+        let problem = Problem::new(code::ILLEGAL_CHANGE, detail).fact("rule", "member_too_old");
+        Err(Box::new(problem.hint(hint)))
     }
 
     /// Rejects a leave while the node is up and holds fallback replicas that have not reached all

@@ -51,6 +51,7 @@ impl Changes {
                 Problem::new(code::FEATURE_LEVEL_TOO_LOW, "a recovery needs feature level 9");
             return Err(Box::new(refusal.hint(FINISH_UPGRADE)));
         }
+        self.check_not_refused(&*self.newest()?, |node| request.lost.contains(&node))?;
         for _ in 0..ATTEMPTS_MAX {
             let (base, reports) = self.ask_survivors(&request.lost).await?;
             let Some(casualties) = find_casualties(request, &base, &reports)? else {

@@ -58,6 +58,21 @@ impl FakeNodes {
             })
     }
 
+    /// Whether every partition has a majority of complete replicas on the volumes of these claims.
+    pub fn has_all_data(&self, claims: &[&str]) -> bool {
+        let stored = Vec::from_iter(claims.iter().filter_map(|claim| Some(self.volume(claim)?.id)));
+        self.document().into_iter().flat_map(|document| &document.table).all(|entry| {
+            let slots = || entry.slots.values().flatten();
+            let kept = slots().filter(|slot| slot.reader().is_some_and(|id| stored.contains(&id)));
+            kept.count() * 2 > slots().count()
+        })
+    }
+
+    /// Whether a running node has no access file.
+    pub fn has_open_node(&self) -> bool {
+        self.running.values().any(|node| node.access.is_none())
+    }
+
     fn commit(&mut self, node: &RunningNode, child: SealedDocument) {
         let volume = self.volumes.get_mut(&node.volume).expect("it runs");
         check_child(volume.document.as_ref().expect("formed"), &child).expect("a legal change");
