@@ -61,8 +61,12 @@ fn main() -> ExitCode {
             Ok(config) => {
                 let faults = faults::Faults::default();
                 serve::parent_watch::attach(arguments.exit_with_stdin, faults.clone());
-                let (single_node, clone) = (arguments.single_node, arguments.clone_name);
-                serve::run(config, faults, serve::Options { single_node, clone })
+                let options = serve::Options {
+                    single_node: arguments.single_node,
+                    clone_name: arguments.clone_name,
+                    moved_from: arguments.moved_from,
+                };
+                serve::run(config, faults, options)
             }
             Err(failure) => cli::finish(Err(failure)),
         },

@@ -47,6 +47,10 @@ pub struct Serve {
     /// this name. It cannot be undone, and repeating it changes nothing
     #[arg(long = "clone", value_name = "NAME", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     pub clone_name: Option<String>,
+    /// The data directory was moved here from this peer address, where it will never start again.
+    /// `anywhere` is for a scheduler that moves volumes between hosts
+    #[arg(long, env = "KVASIR_MOVED_FROM", value_name = "HOST:PORT")]
+    pub moved_from: Option<String>,
     /// Stop when standard input is closed, so that the node exits with its parent process
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,

@@ -290,6 +290,13 @@ fn copy_of_a_cluster_leaves_its_original_alone() {
         # A cloned machine still advertises the original's address.
         if (copy 1 "" --set peer.listen=127.0.0.2:$((BASE+101)) --set node.advertise=127.0.0.1) 2>refusal; then exit 1; fi
         grep 'already running at' refusal
+        # A stopped original cannot object.
+        crash 1; cp -r copy-1 untouched
+        for wrong in "" "--moved-from 127.0.0.1:1"; do
+          if (copy 1 "$seeds" $wrong) 2>refusal; then exit 1; fi
+          grep -- "--clone NAME.* --moved-from 127.0.0.1:$((BASE+101))" refusal; diff -r untouched copy-1
+        done
+        start 1
 
         # Even the original's seeds do not lead it there.
         copy 1 "$seeds" --clone drill >log-11 2>&1 & pid[11]=$!
@@ -309,4 +316,27 @@ fn copy_of_a_cluster_leaves_its_original_alone() {
         kvasir status --wait; intact; [ "$(cluster)" = "$original" ]
         [ -z "$(grep -h 'cloned\|clone of' log-1 log-2 log-3)" ]"#,
     );
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn moved_node_starts_once_the_move_is_declared() {
+    run(&format!(
+        r#"{NODES}start 1 2 3; kvasir init --nodes 3; fill; kvasir status --wait
+        crash 3; mv data-3 moved
+        elsewhere() {{
+          exec kvasir serve --set node.data_dir=moved --set node.machine=machine-$1 --set workers.count=1 \
+            --set "node.seeds=[$seeds]" --set http.listen=127.0.0.1:$((BASE+$1)) \
+            --set peer.listen=127.0.0.1:$((BASE+100+$1)) --set admin.listen=127.0.0.1:$((BASE+200+$1)) "${{@:2}}"
+        }}
+        serves() {{ soon kvasir get orders order/1 -r all --server 127.0.0.1:$((BASE+$1)); kvasir status --wait; intact; }}
+        if (elsewhere 4) 2>refusal; then exit 1; fi
+        elsewhere 4 $(tail -n 1 refusal | grep -o -- '--moved-from .*') >log-4 2>&1 & pid[4]=$!
+        serves 4; crash 4
+        elsewhere 4 >log-4 2>&1 & pid[4]=$!
+        serves 4; crash 4
+        KVASIR_MOVED_FROM=anywhere elsewhere 5 >log-5 2>&1 &
+        serves 5
+        [ -z "$(grep -h 'is not served' log-4 log-5)" ]"#
+    ));
 }

@@ -15,7 +15,7 @@ pub(super) async fn mark_stale(control: &Control, reason: &'static str) -> bool 
     if control.stale_data.marker.borrow().as_ref().is_some_and(is_pending) {
         return true;
     }
-    tracing::error!(reason, "discarding this node's data");
+    tracing::error!(reason, "this node's data is not served until it is rebuilt or trusted");
     let held = control.stale_data.held_at_start.borrow().clone();
     let finding = StaleMarker { held, ..StaleMarker::new(reason, true) };
     let content = finding.encode();

@@ -22,14 +22,16 @@ pub const HANDOVERS_FILE: &str = "handovers";
 pub const GENERATION_FILE: &str = "generation";
 pub const FENCES_FILE: &str = "fences";
 pub const INSTALLATION_FILE: &str = "installation";
+pub const LOCATION_FILE: &str = "location";
 /// All files that the control thread keeps in the data directory.
-pub const FILES: [&str; 8] = [
+pub const FILES: [&str; 9] = [
     FILE,
     MARKS_FILE,
     HANDOVERS_FILE,
     GENERATION_FILE,
     FENCES_FILE,
     INSTALLATION_FILE,
+    LOCATION_FILE,
     stale_data::FILE,
     tenures::FILE,
 ];

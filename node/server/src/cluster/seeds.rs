@@ -48,11 +48,6 @@ pub(super) async fn run(control: Rc<Control>) {
     join(resolve(&control, stored), store_peers(&control, stored)).await;
 }
 
-/// Returns the address at which the node last ran. Blocks, so call it only at startup.
-pub fn last_address(files: &SmallFiles, node: NodeId) -> Option<String> {
-    load_peers(files).remove(&node)
-}
-
 /// Blocks, so call it only at startup.
 pub(super) fn forget_peers(files: &SmallFiles) -> Result<(), IoFailure> {
     files.replace_blocking(PEERS_FILE, &encode(&Addresses::new()))

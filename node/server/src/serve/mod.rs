@@ -64,7 +64,9 @@ pub struct Options {
     /// Whether the node forms a cluster by itself.
     pub single_node: bool,
     /// The name of the copy of a cluster that the data directory is for.
-    pub clone: Option<String>,
+    pub clone_name: Option<String>,
+    /// The peer address from which the data directory was moved, or `anywhere`.
+    pub moved_from: Option<String>,
 }
 
 /// Runs a node until it is stopped. `faults` apply to its traffic to peers.
@@ -176,7 +178,7 @@ fn start(config: Config, faults: Faults, options: Options) -> Result<ExitCode, S
         // only the signals that it handles.
         let mut signals = Signals::new()?;
         upgrade::check(&config, &world(0)).await?;
-        copies::check(&config, &world(0), options.clone).await?;
+        copies::check(&config, &world(0), options.clone_name, options.moved_from.as_deref()).await?;
         let opening = open_in_background(config.clone(), world.clone(), draining)?;
         let opened = tokio::select! {
             biased;

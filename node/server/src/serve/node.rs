@@ -101,12 +101,8 @@ pub enum StartError {
     Listen { address: String, error: std::io::Error },
     #[error("{0}")]
     Upgrade(#[from] upgrade::SkippedUpgrade),
-    #[error(
-        "this node is already running at {0}, so this data directory is a copy. Nothing was \
-         changed. try: to run a copy of the cluster, start each of its nodes with --clone NAME and \
-         with seeds of the copy; to move the node here, stop it there first"
-    )]
-    Copy(String),
+    #[error("{0}")]
+    Copy(#[from] crate::cluster::location::PossibleCopy),
     #[error("--single-node: {0}")]
     SingleNode(String),
     #[error("gossip: {0}")]
