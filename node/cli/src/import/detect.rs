@@ -4,7 +4,7 @@
 //! a wrong guess would store every record incorrectly.
 
 use super::csv::{Cell, read_record, split_at_tabs};
-use super::first_record::check_first_record;
+use super::first_record::{check_first_record, check_numbered};
 use super::layout::{DetectionError, InputFormat, Layout, ReadOptions, column_numbers, refuse};
 use super::table::{Quotes, TableLayout, filled, names, separator_name};
 use super::text::{Lines, line_end};
@@ -45,6 +45,7 @@ pub fn detect_layout(
     let rows = Vec::from_iter(rows.iter().map(Vec::as_slice).filter(|cells| filled(cells) > 0));
     let is_numbered = header.is_none() && options.columns.is_some();
     if is_numbered {
+        check_numbered(&rows, &table)?;
         // A later record with more commas may have one in its value, which a tab seldom is.
         let judged = rows.iter().take(if table.separator == b'\t' { rows.len() } else { 1 });
         table.width = judged.map(|cells| cells.len()).fold(table.width, usize::max);
@@ -86,7 +87,7 @@ fn find_columns(text: &[u8], options: &ReadOptions) -> Result<TableLayout, Detec
             |table: &TableLayout| table.header.iter().flatten().any(|name| name.contains('\t'));
         let headers = headers.filter(|table| given.is_some() || !has_tab(table));
         if let Some(table) = headers.min_by_key(|table| table.header_records) {
-            return check_titles(text, candidates, table.header_records).map(|()| table);
+            return check_titles(text, candidates, &table).map(|()| table);
         }
         if let Some([key, value]) = &options.columns {
             return refuse(
@@ -142,16 +143,20 @@ fn with_header(text: &[u8], separator: u8, [key, value]: [&str; 2]) -> Option<Ta
 }
 
 /// Only titles may precede the header. A line that any possible separator splits may be data.
-fn check_titles(text: &[u8], candidates: &[u8], header: u64) -> Result<(), DetectionError> {
+fn check_titles(text: &[u8], candidates: &[u8], table: &TableLayout) -> Result<(), DetectionError> {
+    let (header, separator) = (table.header_records, table.separator);
     let first_split = |separator: &u8| {
         let records = sample(text, *separator);
         records.iter().take(header as usize - 1).position(|cells| filled(cells) > 1)
     };
     let Some(above) = candidates.iter().filter_map(first_split).min() else { return Ok(()) };
+    let is_own = first_split(&separator).is_some();
     refuse(
         format!("line {} comes before the header on line {header}", above + 1),
-        "remove it or give --separator if it is a title, or use --columns 1,2 if the file has no \
-         header",
+        &format!(
+            "remove it{} if it is a title, or use --columns 1,2 if the file has no header",
+            if is_own { "" } else { " or give --separator" }
+        ),
     )
 }
 
@@ -270,13 +275,8 @@ mod tests {
             ("", tsv),
             ("key\tvalue\napple\t1\n", "TSV, header: key, value"),
             ("login_title\tEnter your name\nb\tc\n", tsv),
-            ("\"apple\"\t\"1\"\n\"pear\"\t\"2\"\n", "CSV, tab, 2 columns, no header"),
-            ("apple\t\"say \"\"hi\"\"\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
-            ("apple\t\"two\nlines\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
-            ("apple\t\"a\ttab\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
             ("key\tvalue\t\napple\t1\t\n", "CSV, tab, 2 columns, header: key,value"),
             ("\"key\"\t\"value\"\n1\t\"a\"\n", "CSV, tab, 2 columns, header: key,value"),
-            ("apple\t1\t\npear\t2\t\n", "CSV, tab, 2 columns, no header"),
             ("apple\t\npear\t\n", tsv),
             ("fields\tid,key,value\nrow1\t1,color,red\n", tsv),
             ("a\t{\"x\":1,\"y\":2}\n", tsv),
@@ -298,6 +298,11 @@ mod tests {
         let comma = "CSV, `,`, 2 columns, no header";
         for (text, description) in [
             ("alpha,beta\napple,red\n", comma),
+            ("\"apple\"\t\"1\"\n\"pear\"\t\"2\"\n", "CSV, tab, 2 columns, no header"),
+            ("apple\t\"say \"\"hi\"\"\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
+            ("apple\t\"two\nlines\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
+            ("apple\t\"a\ttab\"\npear\t2\n", "CSV, tab, 2 columns, no header"),
+            ("apple\t1\t\npear\t2\t\n", "CSV, tab, 3 columns, no header"),
             ("\"a\",\"x\ty\"\n\"b\",\"z\tw\"\n", comma),
             ("a,\"x\ty\"\nb,\"z\tw\"\n", comma),
             ("country,2024\nNorway,5\n", comma),
@@ -331,6 +336,8 @@ mod tests {
             ("Fruit,\napple,red\n", "its first line, Fruit, has no value", "--columns 1,2"),
             ("Fruit\t\napple\tred\n", "its first line, Fruit, has no value", "--format tsv"),
             ("id,name,age\n1,Ann,3\n", "has 3 columns", "is a header, use --columns id,name;"),
+            (",name,price\n0,a,5\n", "has 3 columns", "name two of its columns"),
+            ("# Jan 6, 2027\nkey,value\n", "comes before the header", "remove it if it is a title"),
             ("a|x,y\nb|z,w\n", "could be `|` or `,`", "--separator '|'"),
             ("a,1\nb,2\nkey;value\nc;3\n", "line 1 comes before the header", "if it is a title"),
             ("a\t1\nid,key,value\n", "line 1 comes before the header", "--columns 1,2"),
@@ -369,6 +376,8 @@ mod tests {
         assert!(
             describe(three, &named(columns("name", "euro"), None)).unwrap_err().contains("`euro`")
         );
+        let cut_off = describe("a,hello, you\nb,bye\n", &named(columns("1", "2"), None));
+        assert!(cut_off.unwrap_err().contains("others end with the value"));
         let colon = describe("apple:1\npear:2\n", &named(columns("1", "2"), Some(b':')));
         assert_eq!(colon.as_deref(), Ok("CSV, `:`, 2 columns, no header"));
         let tabs = "key\tvalue\napple\t1\n";
@@ -390,6 +399,8 @@ mod tests {
         let csv = ReadOptions { format: Some(InputFormat::Csv), ..ReadOptions::default() };
         assert!(describe("a,x\ty\nb,z\tw\n", &csv).unwrap_err().contains("is ambiguous"));
         assert!(describe("a\t1,5\nb\t2,5\n", &csv).unwrap_err().ends_with("--separator tab"));
+        assert!(describe("a\tx\n", &csv).unwrap_err().contains("could be a header"));
+        let csv = ReadOptions { columns: numbered.columns, ..csv };
         let addresses = describe("a\t\"x, 4\ny, z\"\nb\t\"x, 5\ny, z\"\n", &csv);
         assert_eq!(addresses.as_deref(), Ok("CSV, tab, 2 columns, no header"));
         assert_eq!(describe("a\tx\n", &csv).as_deref(), Ok("CSV, tab, 2 columns, no header"));

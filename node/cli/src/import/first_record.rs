@@ -29,7 +29,10 @@ pub fn check_first_record(rows: &[&[Cell]], table: &TableLayout) -> Result<(), D
             &format!(
                 "select the key and the value: if the first line is a header, {}; if it is data, \
                  use --columns 1,2",
-                header_remedy(key, value)
+                match key {
+                    "" => "name two of its columns in --columns".to_owned(),
+                    _ => header_remedy(key, value),
+                }
             ),
         );
     }
@@ -40,13 +43,29 @@ pub fn check_first_record(rows: &[&[Cell]], table: &TableLayout) -> Result<(), D
             &format!("remove it if it is a title, or use {data} if it is data"),
         );
     }
-    if table.separator != b'\t' || (width > 1 && looks_like_header(first, rest)) {
+    if !is_plain_tsv || (width > 1 && looks_like_header(first, rest)) {
         return refuse(
             format!("its first line, {key:.60},{value:.60}, could be a header or data"),
             &format!(
                 "{} if it is a header, or use {data} if it is data",
                 header_remedy(key, value)
             ),
+        );
+    }
+    Ok(())
+}
+
+/// Fails if columns that are chosen by number would cut off the first value.
+pub fn check_numbered(rows: &[&[Cell]], table: &TableLayout) -> Result<(), DetectionError> {
+    let [first, rest @ ..] = rows else { return Ok(()) };
+    let ends_with_value = |cells: &&[Cell]| cells.len() == table.value_column + 1;
+    if table.separator != b'\t'
+        && filled(first) > table.value_column + 1
+        && rest.iter().any(ends_with_value)
+    {
+        return refuse(
+            format!("its first line has {} cells, but others end with the value", filled(first)),
+            "quote a value that contains the separator, or give all lines the same columns",
         );
     }
     Ok(())

@@ -104,7 +104,11 @@ impl ImportState {
             Some(before) => &format!("the previous run read the file with {before}"),
         };
         let mut failure = unusable(path, reason, STATE_FLAG);
-        failure.hint = format!("resume with the same options, {}", failure.hint);
+        failure.hint = format!(
+            "resume with the same options, {}; with --overwrite, the new values replace those \
+             that were stored",
+            failure.hint
+        );
         Err(failure)
     }
 
