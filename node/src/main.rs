@@ -61,11 +61,12 @@ fn main() -> ExitCode {
             Ok(config) => {
                 let faults = faults::Faults::default();
                 serve::parent_watch::attach(arguments.exit_with_stdin, faults.clone());
-                let options = serve::Options {
-                    single_node: arguments.single_node,
+                let origin = serve::copies::VolumeOrigin {
                     clone_name: arguments.clone_name,
                     moved_from: arguments.moved_from,
+                    has_own_seeds: arguments.own_seeds,
                 };
+                let options = serve::Options { single_node: arguments.single_node, origin };
                 serve::run(config, faults, options)
             }
             Err(failure) => cli::finish(Err(failure)),

@@ -51,6 +51,9 @@ pub struct Serve {
     /// `anywhere` is for a scheduler that moves volumes between hosts
     #[arg(long, env = "KVASIR_MOVED_FROM", value_name = "HOST:PORT")]
     pub moved_from: Option<String>,
+    /// The seeds are started with this node, so its data directory may be a copy
+    #[arg(long, hide = true)]
+    pub own_seeds: bool,
     /// Stop when standard input is closed, so that the node exits with its parent process
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,

@@ -296,6 +296,9 @@ fn copy_of_a_cluster_leaves_its_original_alone() {
           if (copy 1 "$seeds" $wrong) 2>refusal; then exit 1; fi
           grep -- "--clone NAME.* --moved-from 127.0.0.1:$((BASE+101))" refusal; diff -r untouched copy-1
         done
+        # Nor does it become a clone by mistake.
+        if (copy 1 "" --set node.data_dir=data-1 --clone drill) 2>refusal; then exit 1; fi
+        grep 'this very directory' refusal
         start 1
 
         # Even the original's seeds do not lead it there.
@@ -311,7 +314,12 @@ fn copy_of_a_cluster_leaves_its_original_alone() {
           kvasir status --wait; intact; [ "$(cluster)" != "$original" ]
           kvasir put orders only-in-the-copy 1
         )
-        crash 11; copy 1 "$own" --clone drill >log-11 2>&1 &
+        # A clone at its address is not mistaken for the node.
+        crash 11 1; copy 1 "$own" --clone drill --set peer.listen=127.0.0.1:$((BASE+101)) >log-11 2>&1 & pid[11]=$!
+        soon grep 'the node is up' log-11
+        if (copy 1 "$seeds" --set node.data_dir=data-1) 2>refusal; then exit 1; fi
+        grep 'Address already in use' refusal
+        crash 11; start 1; copy 1 "$own" --clone drill >log-11 2>&1 &
         kvasir status --wait --admin 127.0.0.1:$((BASE+205))
         kvasir status --wait; intact; [ "$(cluster)" = "$original" ]
         [ -z "$(grep -h 'cloned\|clone of' log-1 log-2 log-3)" ]"#,
@@ -323,7 +331,7 @@ fn copy_of_a_cluster_leaves_its_original_alone() {
 fn moved_node_starts_once_the_move_is_declared() {
     run(&format!(
         r#"{NODES}start 1 2 3; kvasir init --nodes 3; fill; kvasir status --wait
-        crash 3; mv data-3 moved
+        crash 3; cp -r data-3 moved
         elsewhere() {{
           exec kvasir serve --set node.data_dir=moved --set node.machine=machine-$1 --set workers.count=1 \
             --set "node.seeds=[$seeds]" --set http.listen=127.0.0.1:$((BASE+$1)) \
@@ -332,11 +340,30 @@ fn moved_node_starts_once_the_move_is_declared() {
         serves() {{ soon kvasir get orders order/1 -r all --server 127.0.0.1:$((BASE+$1)); kvasir status --wait; intact; }}
         if (elsewhere 4) 2>refusal; then exit 1; fi
         elsewhere 4 $(tail -n 1 refusal | grep -o -- '--moved-from .*') >log-4 2>&1 & pid[4]=$!
-        serves 4; crash 4
-        elsewhere 4 >log-4 2>&1 & pid[4]=$!
+        serves 4
+        # Only the seeds know where the node went.
+        start 3; if wait ${{pid[3]}}; then exit 1; fi; grep 'already running where .* reaches it' log-3
+        crash 4; elsewhere 4 >log-4 2>&1 & pid[4]=$!
         serves 4; crash 4
         KVASIR_MOVED_FROM=anywhere elsewhere 5 >log-5 2>&1 &
         serves 5
         [ -z "$(grep -h 'is not served' log-4 log-5)" ]"#
+    ));
+}
+
+/// A cloned virtual machine differs from its original only in its address.
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn recovery_is_refused_at_an_address_that_the_cluster_has_not_accepted() {
+    run(&format!(
+        r#"{NODES}start 1 2 3; kvasir init --nodes 3; fill; kvasir status --wait
+        readdress() {{ crash 1; KVASIR_NODE__ADVERTISE=localhost start 1; }}
+        recover() {{ kvasir ring recover --lost machine-2,machine-3 --accept-loss --yes; }}
+        crash 2 3; readdress; soon says 'ring recover'
+        fails 'may run on a copy' recover; grep -- '--clone NAME.* --moved-from' said
+        readdress; soon says 'ring recover'; fails 'may run on a copy' recover
+
+        start 2 3; kvasir status --wait
+        crash 2 3; readdress; soon says 'ring recover'; recover; intact"#
     ));
 }

@@ -157,6 +157,11 @@ fn describe(plan: &RecoveryPlan, request: &RecoverRequest, before: &str) -> Vec<
         lines.push(
             "  this cluster never sees. Stop it, or disconnect its clients, first.".to_owned(),
         );
+        lines.push(
+            "  If these survivors run on copies of volumes, this would fence the original cluster:"
+                .to_owned(),
+        );
+        lines.push("  first restart them with `kvasir serve --clone NAME`.".to_owned());
     }
     lines
 }

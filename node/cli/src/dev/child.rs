@@ -75,8 +75,7 @@ impl NodeProcess {
             .map_err(|e| failed("cannot locate the kvasir executable", &e))?;
         let mut command = Command::new(program);
         command.arg("serve").arg("--config").arg(self.plan.config()).arg("--exit-with-stdin");
-        // The nodes' only seeds are each other, so a copy of the folder cannot find its original.
-        command.args(["--moved-from", "anywhere"]);
+        command.arg("--own-seeds");
         for setting in settings {
             command.arg("--set").arg(setting);
         }

@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::discovery::Discovery;
 use super::identity::Identity;
 use super::isolation::Isolation;
+use super::location::Relocation;
 use super::not_serving::NotServingReason;
 use super::stale_data::StaleData;
 use super::tenures::Tenures;
@@ -64,6 +65,8 @@ pub struct Control {
     pub starting: Cell<bool>,
     /// See [`crate::replica::ClusterView::confirmed`].
     pub confirmed: Cell<bool>,
+    /// A change of address or machine, until the node is confirmed. The volume may be a copy.
+    pub relocation: RefCell<Option<Relocation>>,
     /// Whether gossip has supplied the members' addresses.
     pub discovery: Discovery,
     pub isolation: RefCell<Isolation>,

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::identity::{self, INSTALLATION_FILE, IdentityError};
-use super::{location, seeds};
+use super::seeds;
 use crate::small_files::SmallFiles;
 
 /// The installation in which a node is started.
@@ -59,7 +59,6 @@ pub fn enter(files: &SmallFiles, installation: &Installation) -> Result<(), Iden
     };
     let cluster = derived_id(original, name);
     seeds::forget_peers(files)?;
-    location::store(files, None)?;
     let state = as_copy(state, cluster);
     files.at_level(state.feature_level()).replace_blocking(identity::FILE, &state.encode())?;
     tracing::warn!(%original, %cluster, name, "this volume is a copy, and now belongs to a new cluster");

@@ -30,7 +30,7 @@ mod run;
 mod seeds;
 mod serving_status;
 pub mod stale_data;
-mod survivor;
+pub mod survivor;
 mod tenure_start;
 pub mod tenures;
 pub mod time;

@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::control::Control;
 use super::{ballots, feature_level};
-use crate::peer::{Refusal, Reply, Request};
+use crate::peer::{Peers, Refusal, Reply, Request};
 use crate::replica::moving;
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -61,6 +61,17 @@ pub(super) async fn call<T: DeserializeOwned>(
         Ok(Reply::Message(body)) => serde_json::from_slice(&body).ok(),
         _ => None,
     }
+}
+
+/// Whether the member at `address` gets a response from `node`.
+pub async fn reaches(peers: &Peers, address: &str, node: NodeId, deadline: Instant) -> bool {
+    let request =
+        Request::Recover(json!(SurvivorRequest::Report([node].into())).to_string().into());
+    let Ok(Reply::Message(body)) = peers.call(None, address, None, request, deadline).await else {
+        return false;
+    };
+    serde_json::from_slice(&body)
+        .is_ok_and(|report: SurvivorReport| report.responding.contains(&node))
 }
 
 pub(super) async fn handle_request(control: &Control, body: &[u8]) -> Reply {

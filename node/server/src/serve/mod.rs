@@ -13,7 +13,7 @@ pub mod access_file;
 pub mod admin;
 mod background;
 mod closed;
-mod copies;
+pub mod copies;
 mod dns;
 mod first_start;
 pub mod logging;
@@ -63,10 +63,7 @@ pub const EXIT_DISK: u8 = 74;
 pub struct Options {
     /// Whether the node forms a cluster by itself.
     pub single_node: bool,
-    /// The name of the copy of a cluster that the data directory is for.
-    pub clone_name: Option<String>,
-    /// The peer address from which the data directory was moved, or `anywhere`.
-    pub moved_from: Option<String>,
+    pub origin: copies::VolumeOrigin,
 }
 
 /// Runs a node until it is stopped. `faults` apply to its traffic to peers.
@@ -178,7 +175,7 @@ fn start(config: Config, faults: Faults, options: Options) -> Result<ExitCode, S
         // only the signals that it handles.
         let mut signals = Signals::new()?;
         upgrade::check(&config, &world(0)).await?;
-        copies::check(&config, &world(0), options.clone_name, options.moved_from.as_deref()).await?;
+        let relocation = copies::check(&config, &world(0), &options.origin).await?;
         let opening = open_in_background(config.clone(), world.clone(), draining)?;
         let opened = tokio::select! {
             biased;
@@ -203,6 +200,7 @@ fn start(config: Config, faults: Faults, options: Options) -> Result<ExitCode, S
         for number in 0..workers {
             running.push(spawn_worker(number, migrations.next(), shared.clone(), world.clone())?);
         }
+        control.relocation.replace(relocation);
         tokio::task::spawn_local(crate::cluster::run(control.clone(), inbox));
         tokio::task::spawn_local(admin);
         tokio::task::spawn_local(inspect::record_history(shared.clone(), control.clone()));

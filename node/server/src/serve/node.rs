@@ -318,6 +318,7 @@ pub fn control(
         not_serving: RefCell::new(None),
         starting: Cell::new(true),
         confirmed: Cell::new(false),
+        relocation: RefCell::default(),
         discovery: Discovery::default(),
         isolation: Default::default(),
         timekeeping: Default::default(),

@@ -51,6 +51,13 @@ impl Changes {
                 Problem::new(code::FEATURE_LEVEL_TOO_LOW, "a recovery needs feature level 9");
             return Err(Box::new(refusal.hint(FINISH_UPGRADE)));
         }
+        // The recovery of a copy would give up the members of its original.
+        if let Some(relocation) = &*self.0.relocation.borrow() {
+            let detail = format!(
+                "{relocation}. Its cluster has not accepted it there, so it may run on a copy"
+            );
+            return refuse("may_be_a_copy", detail, &relocation.remedy());
+        }
         self.check_not_refused(&*self.newest()?, |node| request.lost.contains(&node))?;
         for _ in 0..ATTEMPTS_MAX {
             let (base, reports) = self.ask_survivors(&request.lost).await?;
