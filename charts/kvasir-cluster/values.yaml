@@ -19,7 +19,7 @@ app: {}
 # The KVCluster spec; `kubectl explain kvcluster.spec` lists the fields. Keep your values in a file and pass it to
 # every upgrade (-f my-values.yaml): omitted values revert to the defaults here.
 #
-# On install, the chart fills in clusterName (the KVCluster's name), image (see Chart.yaml), storage.size (20Gi) and
+# On install, the chart fills in clusterName (the KVCluster's name), image (see Chart.yaml), storage.size (20Gi, or that of retained volumes) and
 # tls (operator-managed certificates). An upgrade keeps the cluster's current value where omitting it
 # - could not be reverted: clusterName, storage.size, storage.storageClassName, replication.factors, ring
 # - would change consistency: the other fields of replication

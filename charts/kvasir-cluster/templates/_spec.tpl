@@ -43,11 +43,21 @@
 {{- $ownCertificates := or (dig "tls" "secretName" "" $spec) (dig "tls" "secretName" "" $kept) }}
 {{- $hasOpenVolumes := false }}
 {{- if and $hasServer (not $live) }}
+{{- $sizes := list }}
 {{- range dig "items" list (lookup "v1" "PersistentVolumeClaim" .Release.Namespace "") }}
 {{- $record := dig "metadata" "annotations" "kvasir.dev/protection" "" . }}
-{{- if and $record (eq $name (dig "metadata" "labels" "kvasir.dev/cluster" "" .)) }}
+{{- if eq $name (dig "metadata" "labels" "kvasir.dev/cluster" "" .) }}
+{{- $sizes = append $sizes (dig "spec" "resources" "requests" "storage" "" .) | compact | uniq }}
+{{- if $record }}
 {{- $hasOpenVolumes = not (or (fromJson $record).lockedByDefault (fromJson $record).access) }}
 {{- end }}
+{{- end }}
+{{- end }}
+{{- /* Nor must a reinstall grow retained volumes. */}}
+{{- if eq 1 (len $sizes) }}
+{{- $_ := set $kept "storage" (dict "size" (first $sizes)) }}
+{{- else if and $sizes (not (dig "storage" "size" "" $spec)) }}
+{{- fail (printf "the retained volumes have the sizes %s, and could grow for good. try: --set spec.storage.size=SIZE" (join ", " $sizes)) }}
 {{- end }}
 {{- end }}
 {{- $ownUsers := or (hasKey $spec "access") (dig "config" "access" "file" "" $spec) }}

@@ -47,7 +47,7 @@ pub async fn pod_refusal(
             && let Some(reason) = latest_message(client, namespace, &set.uid, FAILED_CREATE).await
         {
             return Some(format!(
-                "{reason}; adjust spec.resources or spec.podTemplate, or the namespace's quota or policy"
+                "{reason}; adjust spec.resources, spec.podTemplate or spec.serviceAccountName, or the namespace's quota or policy"
             ));
         }
     }

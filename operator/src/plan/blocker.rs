@@ -30,8 +30,8 @@ pub enum Blocker {
     ClusterNameMismatch { found: String, wanted: String },
     #[error(
         "the volumes belong to a cluster with replication factors {found}, but the spec has \
-         {wanted}: to use them, set replication.factors to {found}, and change it once the cluster \
-         is Valid; or use a different metadata.name to get new volumes"
+         {wanted}: to use them, set replication.factors to {found}, with enough nodes for them, \
+         and change it once the cluster is Valid; or use a different metadata.name to get new volumes"
     )]
     ReplicationMismatch { found: String, wanted: String },
     #[error(

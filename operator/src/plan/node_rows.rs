@@ -79,7 +79,10 @@ fn member_row(
         Some(response) => pod_row(snapshot, response.pod, id, response.status),
         None => NodeStatus {
             node_id: id,
-            pod: old.map(|old| old.pod.clone()).unwrap_or_default(),
+            pod: old
+                .map(|old| old.pod.clone())
+                .filter(|pod| !replace::has_other_volume(snapshot, view, pod))
+                .unwrap_or_default(),
             pod_uid: String::new(),
             volume_uid: String::new(),
             rack: row.rack.clone(),

@@ -41,7 +41,7 @@ pub fn lost_members<'a>(snapshot: &'a Snapshot, view: &ClusterView<'a>) -> Vec<L
     for member in view.members().filter(is_down) {
         let id = member.id.to_string();
         let row = rows.iter().find(|row| row.node_id == id && !row.pod.is_empty());
-        match row {
+        match row.filter(|row| !has_other_volume(snapshot, view, &row.pod)) {
             Some(row) => {
                 // After a failed replace, the successor is a member already.
                 let mut own = view.own.iter().map(|(id, response)| (*id, response.pod));
@@ -65,6 +65,17 @@ pub fn lost_members<'a>(snapshot: &'a Snapshot, view: &ClusterView<'a>) -> Vec<L
     lost.sort_by_key(|lost| lost.member.id);
     pair_by_machine(snapshot, view, &mut lost);
     lost
+}
+
+/// Whether the pod runs a member that was last seen in another pod, as after snapshots were restored
+/// under other ordinals. The pod then says nothing about the member that it used to run.
+pub fn has_other_volume(snapshot: &Snapshot, view: &ClusterView, pod: &str) -> bool {
+    let rows = snapshot.cluster.status.as_ref().map_or(&[][..], |status| &status.node_statuses);
+    let mut members = view.own.iter().filter(|(id, _)| view.member(**id).is_some());
+    members.any(|(id, response)| {
+        response.pod.name == pod
+            && rows.iter().any(|row| row.node_id == id.to_string() && row.pod != pod)
+    })
 }
 
 /// Gives a lost member the successor that runs on its machine, if that has another pod of its rack.

@@ -106,7 +106,10 @@ fn anti_affinity_remedy(snapshot: &Snapshot) -> String {
             .to_owned();
     }
     let until = match snapshot.cluster.spec.update_strategy.kind {
-        UpdateType::RollingUpdate => "the rollout replaces them",
+        UpdateType::RollingUpdate => {
+            "the rollout replaces them; if that waits for this pod, delete the one on the \
+             Kubernetes node of its volume"
+        }
         UpdateType::OnDelete => "you delete them, since spec.updateStrategy.type is OnDelete",
     };
     format!(

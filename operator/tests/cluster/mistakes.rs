@@ -251,6 +251,21 @@ async fn restored_claims_without_labels_are_adopted() {
 }
 
 #[tokio::test]
+async fn member_restored_under_another_ordinal_replaces_nobody() {
+    let mut bench = TestBench::formed(|_| {}).await;
+    let moved = bench.world.nodes().id_in("demo-default-1");
+    bench.edit(|spec| spec["hibernated"] = json!(true));
+    converge(&bench).await;
+    let claims = claim_uids(&bench);
+    bench.world.nodes().swap_volumes(claims[0].as_str().unwrap(), claims[1].as_str().unwrap());
+    bench.delete_claim("demo-default-1");
+    bench.edit(|spec| spec["hibernated"] = json!(false));
+    converge_without_loss(&mut bench).await;
+    assert_healthy(&bench, 3);
+    assert_eq!(bench.world.nodes().id_in("demo-default-0"), moved);
+}
+
+#[tokio::test]
 async fn full_disk_is_named_beside_a_lost_volume() {
     let bench = TestBench::formed(|_| {}).await;
     let full = bench.world.nodes().id_in("demo-default-0");

@@ -312,3 +312,20 @@ fn install_locks_a_cluster_unless_it_is_asked_not_to_or_was_open() {
     let without_user = upgrade(&serve(&[]), "kvasir-cluster", &["secure=false"]);
     assert_eq!((without_user.len(), &without_user[0]["spec"]["access"]), (1, &json!({})));
 }
+
+#[test]
+#[ignore = "needs helm: tests/run slow"]
+fn reinstall_keeps_the_size_of_retained_volumes() {
+    let claim = |cluster: &str| {
+        json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
+            "metadata": {"name": "data", "labels": {"kvasir.dev/cluster": cluster}},
+            "spec": {"resources": {"requests": {"storage": "1Gi"}}}})
+    };
+    let size = |cluster: &str, sets: &[&str]| {
+        let objects = upgrade(&serve(&[claim(cluster)]), "kvasir-cluster", sets);
+        of_kind(&objects, "KVCluster")[0]["spec"]["storage"]["size"].clone()
+    };
+    assert_eq!(size("demo", &[]), "1Gi");
+    assert_eq!(size("demo", &["spec.storage.size=2Gi"]), "2Gi");
+    assert_eq!(size("other", &[]), "20Gi");
+}
