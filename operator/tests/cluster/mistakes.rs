@@ -259,7 +259,12 @@ async fn member_restored_under_another_ordinal_replaces_nobody() {
     let claims = claim_uids(&bench);
     bench.world.nodes().swap_volumes(claims[0].as_str().unwrap(), claims[1].as_str().unwrap());
     bench.delete_claim("demo-default-1");
+    // The operator sees the moved member before the empty node.
+    bench.world.faults().crashing.insert(("demo-default-1".to_owned(), "kvasir:1.0.0".to_owned()));
     bench.edit(|spec| spec["hibernated"] = json!(false));
+    converge_without_loss(&mut bench).await;
+    assert_eq!(bench.status()["operation"], Value::Null);
+    bench.world.faults().crashing.clear();
     converge_without_loss(&mut bench).await;
     assert_healthy(&bench, 3);
     assert_eq!(bench.world.nodes().id_in("demo-default-0"), moved);

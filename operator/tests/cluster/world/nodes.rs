@@ -178,12 +178,12 @@ impl FakeNodes {
         self.volumes.get(claim)
     }
 
-    /// Returns the node ID in a running pod.
     pub fn swap_volumes(&mut self, one: &str, other: &str) {
         let contents = [one, other].map(|claim| self.volumes[claim].clone());
         self.volumes.extend([other, one].map(str::to_owned).into_iter().zip(contents));
     }
 
+    /// Returns the node ID in a running pod.
     pub fn id_in(&self, pod: &str) -> Option<NodeId> {
         let node = self.running.values().find(|node| node.pod == pod)?;
         Some(self.volumes[&node.volume].id)
