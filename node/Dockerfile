@@ -3,7 +3,7 @@
 # With --build-arg PGO=false it is compiled once instead of twice, and runs slower: see node/pgo/build.
 # A binary that is built already takes the place of the first stage (tests/kube/images makes one):
 #   docker build -f node/Dockerfile -t localhost/kvasir:dev --build-context build=FOLDER .
-ARG RUST=1.90
+ARG RUST=1.100
 FROM docker.io/library/rust:${RUST}-bookworm AS build
 WORKDIR /source
 COPY . .

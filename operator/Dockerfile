@@ -2,7 +2,7 @@
 #   docker build -f operator/Dockerfile -t localhost/kvasir-operator:dev .
 # A binary that is built already takes the place of the first stage (tests/kube/images makes one):
 #   docker build -f operator/Dockerfile -t localhost/kvasir-operator:dev --build-context build=FOLDER .
-ARG RUST=1.90
+ARG RUST=1.100
 FROM docker.io/library/rust:${RUST}-bookworm AS build
 WORKDIR /source
 COPY . .

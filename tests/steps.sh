@@ -15,7 +15,7 @@ NEXTEST_SHA256+=,b9d94d14df5b75a5b803985dbfc2283a0991760969277bd14a92c55ce4032c0
 NEXTEST_SHA256+=,cadd97e078edc93fa895cf7ff90eba0c58de45cb6053ba6189fa0de2b5840ab1
 
 # shellcheck disable=SC2034 # used by tests/run
-SCHEMATHESIS_VERSION=4.32.5 MOTO_VERSION=5.2.7 FLASK_VERSION=3.1.3 FLASK_CORS_VERSION=6.0.5 OLDEST_KUBE_VERSION=1.30.3
+SCHEMATHESIS_VERSION=4.32.5 MOTO_VERSION=5.2.7 FLASK_VERSION=3.1.3 FLASK_CORS_VERSION=6.1.0 OLDEST_KUBE_VERSION=1.30.3
 # shellcheck disable=SC2034 # used by tests/run
 REDIS_PY_VERSION=8.2.1 PYTEST_VERSION=9.2.0 RUFF_VERSION=0.17.8 MYPY_VERSION=2.5.0 ACTIONLINT_VERSION=1.7.12
 # The source package whose tests are run. Debian patches its program and keeps this archive.
@@ -152,7 +152,7 @@ conda_forge() {
 }
 
 rust() {
-  need cargo "install Rust 1.90 or newer from https://rustup.rs"
+  need cargo "install Rust 1.100 or newer from https://rustup.rs"
   need cc "install a C compiler, for instance: apt-get install gcc"
   need git "apt-get install git"
 }

@@ -11,7 +11,7 @@ concurrency:
 env:
   CARGO_INCREMENTAL: "0"
   # Pinned, so that a new clippy release cannot fail an unrelated change.
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 jobs:
   lint:
     runs-on: ubuntu-24.04
@@ -19,6 +19,16 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+      - uses: actions/setup-go@v5
+        with:
+          go-version: 1.27.5
+          cache: false
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.15"
       - run: tests/run lint
   test:
     runs-on: ubuntu-24.04

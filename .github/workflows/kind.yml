@@ -7,7 +7,7 @@ on:
 permissions:
   contents: read
 env:
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
   KIND_VERSION: v0.33.0
 jobs:
   kind:
@@ -17,7 +17,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
         with:
-          go-version: 1.26.8
+          go-version: 1.27.5
           cache: false
       - name: Rust, Helm and kind
         run: |

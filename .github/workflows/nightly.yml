@@ -28,7 +28,7 @@ jobs:
         group: ${{ fromJSON(needs.list.outputs.groups) }}
     # The checks install Debian's packages, create namespaces, cgroups and loop devices, and load br_netfilter.
     container:
-      image: rust:1.95.0-bookworm
+      image: rust:1.100.1-bookworm
       options: --init --privileged --cgroupns=host --volume /dev:/dev --volume /lib/modules:/lib/modules:ro --volume /var/lib/checks
     env:
       # containerd cannot keep its layers on the container's own overlay file system.
@@ -40,11 +40,18 @@ jobs:
           fetch-depth: 0
       - uses: actions/setup-go@v5
         with:
-          go-version: 1.26.8
+          go-version: 1.27.5
           cache: false
       - uses: actions/setup-node@v4
         with:
-          node-version: 20
+          node-version: 26
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.15"
+      - uses: actions/setup-java@v4
+        with:
+          distribution: temurin
+          java-version: 25
       - uses: mamba-org/setup-micromamba@v2
         with:
           init-shell: none
@@ -53,5 +60,5 @@ jobs:
           git config --global --add safe.directory "$PWD"
           rustup component add clippy
           apt-get update
-          apt-get install -y --no-install-recommends python3-pip python3-venv maven default-jdk-headless
+          apt-get install -y --no-install-recommends maven
       - run: tests/run group ${{ matrix.group }}

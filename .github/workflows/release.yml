@@ -7,7 +7,7 @@ permissions:
   contents: read
 env:
   REGISTRY: ${{ vars.REGISTRY }}
-  RUSTUP_TOOLCHAIN: 1.95.0
+  RUSTUP_TOOLCHAIN: 1.100.1
 jobs:
   build:
     strategy:

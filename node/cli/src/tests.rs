@@ -246,6 +246,7 @@ async fn with_certificates(dir: &Path) -> TlsAcceptor {
     assert_eq!(command(&issue).await, Ok(Exit::Ok));
     let chain = CertificateDer::pem_file_iter(format!("{node}/tls.crt")).unwrap();
     let key = PrivateKeyDer::from_pem_file(format!("{node}/tls.key")).unwrap();
+    #[expect(deprecated, reason = "why ring is the provider: see Cargo.toml")]
     let config = ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -229,7 +229,7 @@ impl Simulation {
 }
 
 fn size(message: &GossipMessage) -> u64 {
-    let bytes = postcard::to_stdvec(message).expect("a message encodes");
+    let bytes = postcard::to_vec(message).expect("a message encodes");
     bytes.len() as u64 + FRAME_BYTES
 }
 

@@ -20,6 +20,9 @@ const VERSIONS: [u8; 2] = [14, 3];
 const CHECKPOINT: u32 = 67;
 const LOADK: u32 = 5;
 const SETTABLE: u32 = 14;
+const CALL: u32 = 21;
+/// A call that also counts its targets for native code, in a feedback slot. It becomes a `CALL`.
+const CALLFB: u32 = 87;
 const VECTOR_CONSTANT: u8 = 7;
 
 /// What a probe charges for. The number is the `x` of its vector.
@@ -87,7 +90,7 @@ fn classify(instruction: u32) -> Option<(usize, Jump, bool)> {
             (1, Jump::None, false)
         }
         // Globals, NAMECALL, NEWTABLE, SETLIST, LOADKX.
-        7 | 8 | 20 | 53 | 55 | 66 => (2, Jump::None, false),
+        7 | 8 | 20 | 53 | 55 | 66 | CALLFB => (2, Jump::None, false),
         // Table accesses, arithmetic, CONCAT, LENGTH, GETVARARGS.
         13 | 14 | 17 | 18 | 33..=44 | 49 | 51 | 52 | 63 | 71 | 72 | 81 | 82 => {
             (1, Jump::None, true)
@@ -153,10 +156,12 @@ fn rewrite_function(mut input: Reader) -> Option<Vec<u8>> {
     }
     let unchanged = input.consumed_since(start);
     let lines = read_lines(&mut input, code.len())?;
-    let rest = input.0;
-    // Expect no local names or feedback slots, which would refer to the old code positions.
+    // Local names and the feedback slots of calls would refer to the old code positions.
     input.expect_zero()?;
-    input.expect_zero()?;
+    for _slot in 0..input.varint()? {
+        input.expect_zero()?;
+        input.varint()?;
+    }
 
     let probed = ProbeSlots::after(registers, constant_count)
         .and_then(|slots| rewrite(&code, &lines, Some(slots)));
@@ -176,7 +181,8 @@ fn rewrite_function(mut input: Reader) -> Option<Vec<u8>> {
     output.extend(constants);
     output.extend(unchanged);
     write_lines(&mut output, &lines);
-    output.extend(rest);
+    output.extend([0, 0]);
+    output.extend(input.0);
     Some(output)
 }
 
@@ -209,7 +215,8 @@ fn rewrite(code: &[u32], lines: &[u32], slots: Option<ProbeSlots>) -> Option<(Ve
     while let Some(&instruction) = code.get(at) {
         let (words, jump, costly) = classify(instruction)?;
         new_positions[at] = Some(new_code.len());
-        let original = code.get(at..at + words)?;
+        let call = [instruction & !0xff | CALL];
+        let original = if instruction & 0xff == CALLFB { &call } else { code.get(at..at + words)? };
         let probe = slots.and_then(|slots| slots.probe(original));
         let (before, after): (&[u32], &[u32]) = match &probe {
             Some((Cost::Concatenation, probe)) => (&[], probe),

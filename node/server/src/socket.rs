@@ -62,8 +62,8 @@ impl AsyncWrite for Socket {
         if slices.iter().map(|slice| slice.len()).sum::<usize>() > COALESCE_MAX_BYTES {
             return Pin::new(&mut self.0).poll_write_vectored(cx, slices);
         }
-        let mut combined = SmallVec::<[u8; COALESCE_MAX_BYTES]>::new();
-        slices.iter().for_each(|slice| combined.extend_from_slice(slice));
+        let mut combined = SmallVec::<u8, COALESCE_MAX_BYTES>::new();
+        slices.iter().for_each(|slice| combined.extend_from_slice_copy(slice));
         self.poll_write(cx, &combined)
     }
 

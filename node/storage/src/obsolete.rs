@@ -83,7 +83,7 @@ impl ObsoleteTables {
     /// Returns whether the caller must schedule [`ObsoleteTables::step`]. Does not block.
     pub(crate) fn claim_step(&self, now_ms: u64) -> bool {
         let claim = |due_ms| (due_ms <= now_ms).then_some(u64::MAX);
-        self.bytes() > 0 && self.due_ms.fetch_update(Relaxed, Relaxed, claim).is_ok()
+        self.bytes() > 0 && self.due_ms.try_update(Relaxed, Relaxed, claim).is_ok()
     }
 
     /// Frees one chunk, and any pending bytes over the limits.

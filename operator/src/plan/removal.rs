@@ -31,7 +31,7 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> (Option<RemovalStatus>, 
         what: phrases.join(", and "),
         request: confirmation::request(snapshot, names::REMOVE_COPIES, record.since, &items),
     };
-    (Some(record), Some(blocker).filter(|_| !is_confirmed && !is_planted(Bug::RemoveUnasked)))
+    (Some(record), (!is_confirmed && !is_planted(Bug::RemoveUnasked)).then_some(blocker))
 }
 
 /// Returns what the spec removes, each as an item of the annotation and in words.

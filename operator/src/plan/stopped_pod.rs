@@ -16,10 +16,7 @@ pub fn plan(snapshot: &Snapshot, obstacle: Option<&Obstacle>) -> (Option<Step>, 
     let wanted = snapshot.cluster.spec.stopped_pod.as_ref();
     let mut stopped = snapshot.pods.values().filter(|pod| pod.is_stopped() && !pod.deleting);
     if let Some(pod) = stopped.find(|pod| Some(&pod.name) != wanted) {
-        return (
-            Some(Step::DeleteUnreadyPod(pod_target(pod))).filter(|_| !is_named(snapshot, pod)),
-            None,
-        );
+        return ((!is_named(snapshot, pod)).then(|| Step::DeleteUnreadyPod(pod_target(pod))), None);
     }
     let Some(name) = wanted else { return (None, None) };
     let waiting = |why: String| (None, Some(Blocker::StopWaiting { pod: name.clone(), why }));
@@ -45,7 +42,7 @@ pub fn plan(snapshot: &Snapshot, obstacle: Option<&Obstacle>) -> (Option<Step>, 
             "{message}; to stop it anyway, which can cost a quorum, run {} pod {name}",
             names::kubectl(&snapshot.cluster, "delete")
         )),
-        None => (Some(Step::Evict(pod_target(pod))).filter(|_| is_named(snapshot, pod)), None),
+        None => (is_named(snapshot, pod).then(|| Step::Evict(pod_target(pod))), None),
     }
 }
 

@@ -76,7 +76,8 @@ impl Transport for FakeNodeTransport {
                 return Err("certificate expired".to_owned());
             }
             let (head, body) = request.into_parts();
-            let bytes = body.collect().await.map_err(|never| never.to_string())?.to_bytes();
+            let Ok(collected) = body.collect().await;
+            let bytes = collected.to_bytes();
             let body: Value = serde_json::from_slice(&bytes).unwrap_or(Value::Null);
             let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
             let writes = head.method != Method::GET;

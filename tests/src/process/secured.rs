@@ -99,6 +99,7 @@ impl TlsDialer {
             let der = CertificateDer::from_pem_slice(ca.pem().certificate.as_bytes());
             roots.add(der.expect("a certificate")).expect("a CA");
         }
+        #[expect(deprecated, reason = "why ring is the provider: see Cargo.toml")]
         let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
             .with_safe_default_protocol_versions()
             .expect("versions that ring has")

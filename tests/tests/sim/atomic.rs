@@ -305,7 +305,7 @@ fn batch_items_have_conditions_and_etags() {
             let etag = read["etag"].as_str().unwrap();
             assert_eq!(
                 (status, created["etag"].as_str()),
-                (204, Some(etag).filter(|_| bucket != "off"))
+                (204, (bucket != "off").then_some(etag))
             );
             let (status, failed) = send(create).await;
             assert_eq!(

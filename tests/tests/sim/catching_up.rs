@@ -149,7 +149,7 @@ fn wait_is_short_in_a_rolling_restart_under_steady_writes() {
         let mut sim = cluster(&[]).await;
         let client = sim.client(10 * SECOND);
         let load = tokio::task::spawn_local(async move {
-            for key in 0.. {
+            for key in 0..=usize::MAX {
                 put(&client, key).await;
                 sleep(SECOND / 50).await;
             }

@@ -103,7 +103,7 @@ fn ui_forwards_from_ready_pod_to_loopback_only() {
     let pods = json!({"items": [pod("demo-a-0", "True"), pod("demo-a-1", "False")]});
     let fake = FakeKubectl::new(&[("pods", pods)]);
     assert_eq!(fake.run(&["ui", "demo"]).unwrap(), ExitCode::SUCCESS);
-    fake.run(&["ui", "demo", "--port", "0"]).unwrap();
+    assert_eq!(fake.run(&["ui", "demo", "--port", "0"]).unwrap(), ExitCode::SUCCESS);
     let forward = "--namespace shop port-forward --address=127.0.0.1 pod/demo-a-0";
     assert_eq!(fake.calls()[1], format!("{forward} 9098:9098"));
     assert_eq!(fake.calls()[3], format!("{forward} :9098"));
@@ -137,7 +137,7 @@ fn status_explains_why_no_node_is_running() {
 fn restart_hibernate_and_wake_call_kubectl() {
     let fake = FakeKubectl::new(&[cluster(false)]);
     for args in [["restart", "demo"], ["hibernate", "demo"], ["wake", "demo"]] {
-        fake.run(&args).unwrap();
+        assert_eq!(fake.run(&args).unwrap(), ExitCode::SUCCESS);
     }
     let calls = fake.calls();
     assert_eq!(
@@ -195,7 +195,10 @@ fn report_lists_absent_operator_log_as_missing() {
     let fake = FakeKubectl::new(&[cluster(false)]);
     fs::write(fake.dir.path().join("kubectl"), FAKE_SCRIPT.replace("echo said", "")).unwrap();
     let file = fake.dir.path().join("report.tar.gz");
-    fake.run(&["report", "demo", "--file", file.to_str().unwrap()]).unwrap();
+    assert_eq!(
+        fake.run(&["report", "demo", "--file", file.to_str().unwrap()]).unwrap(),
+        ExitCode::SUCCESS
+    );
     let (_, missing) = unpacked(&file).pop().unwrap();
     assert!(missing.contains("operator.log: no operator pod was found"), "{missing}");
 }
@@ -220,7 +223,7 @@ fn report_collects_available_data_and_redacts_secrets() {
     fs::write(fake.dir.path().join("address"), serve_once("kvasir_up 1\n")).unwrap();
     let file = fake.dir.path().join("report.tar.gz");
     let args = ["report", "demo", "--file", file.to_str().unwrap()];
-    fake.run(&args).unwrap();
+    assert_eq!(fake.run(&args).unwrap(), ExitCode::SUCCESS);
     let mode = std::os::unix::fs::MetadataExt::mode(&fs::metadata(&file).unwrap());
     assert_eq!(mode & 0o777, 0o600);
     let parts = unpacked(&file);
@@ -253,7 +256,10 @@ fn report_lists_metrics_as_missing_if_forwarding_fails() {
     let pods = json!({"items": [pod("demo-a-0", "True")]});
     let fake = FakeKubectl::new(&[cluster(false), ("pods", pods)]);
     let file = fake.dir.path().join("report.tar.gz");
-    fake.run(&["report", "demo", "--file", file.to_str().unwrap()]).unwrap();
+    assert_eq!(
+        fake.run(&["report", "demo", "--file", file.to_str().unwrap()]).unwrap(),
+        ExitCode::SUCCESS
+    );
     let (_, missing) = unpacked(&file).pop().unwrap();
     assert!(missing.contains("nodes/demo-a-0/metrics.txt: "), "{missing}");
 }

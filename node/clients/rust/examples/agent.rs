@@ -92,7 +92,10 @@ async fn hold(client: &Client, request: &Json) -> Result<Json> {
     let mut end = start;
     let work = async {
         while end < start + request["seconds"].as_f64().expect("seconds") {
-            end = Some(now()).filter(|_| lock.is_held()).unwrap_or(end);
+            let seen = now();
+            if lock.is_held() {
+                end = seen;
+            }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };

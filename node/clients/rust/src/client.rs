@@ -195,6 +195,7 @@ impl Client {
 }
 
 pub(crate) fn random_bytes<const N: usize>() -> Result<[u8; N]> {
+    #[expect(deprecated, reason = "why ring is the provider: see Cargo.toml")]
     let (mut bytes, provider) = ([0; N], tokio_rustls::rustls::crypto::ring::default_provider());
     let filled = provider.secure_random.fill(&mut bytes);
     filled.map(|()| bytes).map_err(|_| Error::other("the system has no source of randomness"))

@@ -24,6 +24,7 @@ pub async fn shown_certificates(
 ) -> Result<Vec<Vec<u8>>, SendError> {
     let not_sent = |error: &dyn std::fmt::Display| SendError::NotSent(error.to_string());
     let timed_out = |_| SendError::NotSent("no answer in time".to_owned());
+    #[expect(deprecated, reason = "why ring is the provider: see Cargo.toml")]
     let provider = Arc::new(ring::default_provider());
     let verifier =
         Arc::new(RecordingVerifier { provider: provider.clone(), seen: Mutex::default() });

@@ -152,6 +152,7 @@ fn config_builder(
     roots: RootCertStore,
     trusted: Vec<CertificateDer<'static>>,
 ) -> Result<ConfigBuilder<ClientConfig, WantsClientCert>, Error> {
+    #[expect(deprecated, reason = "why ring is the provider: see Cargo.toml")]
     let provider = Arc::new(ring::default_provider());
     let webpki =
         WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider.clone()).build();

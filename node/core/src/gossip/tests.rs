@@ -412,7 +412,7 @@ fn messages_stay_within_their_size() {
         net.gossip(1).receive(now, node(5_000), requester.message(MessageBody::Want { tags }));
     assert!(replies.len() > 1);
     for send in replies.into_iter().chain(sends) {
-        let bytes = postcard::to_stdvec(&send.message).unwrap();
+        let bytes = postcard::to_vec(&send.message).unwrap();
         assert!(bytes.len() <= send.message.size_bound());
         assert!(bytes.len() <= MAX_BYTES, "{} bytes", bytes.len());
         assert_eq!(postcard::from_bytes::<GossipMessage>(&bytes).unwrap(), send.message);

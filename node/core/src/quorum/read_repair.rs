@@ -20,7 +20,7 @@ enum RecordState {
 
 /// The responses to one read. `D` is the digest of a record; `None` stands for no record.
 #[derive(Debug, Clone, Default)]
-pub struct ReadReplies<D>(SmallVec<[(NodeId, Option<D>, RecordState); 2]>);
+pub struct ReadReplies<D>(SmallVec<(NodeId, Option<D>, RecordState), 2>);
 
 impl<D: Copy + Eq> ReadReplies<D> {
     pub fn add_digest(&mut self, node: NodeId, digest: Option<D>) {

@@ -19,7 +19,7 @@ use std::ops::Range;
 use std::rc::Rc;
 
 use serde::{Deserialize, Serialize};
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 
 use crate::id::NodeId;
 use crate::invariants;
@@ -64,9 +64,9 @@ struct Slot {
 #[derive(Debug)]
 struct Layout {
     /// Owner nodes, each with the index of its slot.
-    owners: SmallVec<[(NodeId, usize); 3]>,
-    slots: SmallVec<[Slot; 3]>,
-    requirements: SmallVec<[Requirement; 1]>,
+    owners: SmallVec<(NodeId, usize), 3>,
+    slots: SmallVec<Slot, 3>,
+    requirements: SmallVec<Requirement, 1>,
     quorum: bool,
 }
 
@@ -119,11 +119,11 @@ pub struct QuorumTally {
     /// Fallback nodes, each with the index of its slot.
     fallbacks: Vec<(NodeId, usize)>,
     /// The owners' replies, followed by the fallback nodes'.
-    replies: SmallVec<[ReplyState; 16]>,
+    replies: SmallVec<ReplyState, 16>,
     /// The combined state of each slot's replies.
-    slot_states: SmallVec<[ReplyState; 16]>,
+    slot_states: SmallVec<ReplyState, 16>,
     /// Indexes of the counted replies, in order of arrival.
-    acks: SmallVec<[u16; 8]>,
+    acks: SmallVec<u16, 8>,
     progress: QuorumProgress,
 }
 
@@ -133,9 +133,9 @@ impl Clone for QuorumTally {
         Self {
             layout: self.layout.clone(),
             fallbacks: self.fallbacks.clone(),
-            replies: SmallVec::from_slice(&self.replies),
-            slot_states: SmallVec::from_slice(&self.slot_states),
-            acks: SmallVec::from_slice(&self.acks),
+            replies: SmallVec::from(&self.replies[..]),
+            slot_states: SmallVec::from(&self.slot_states[..]),
+            acks: SmallVec::from(&self.acks[..]),
             progress: self.progress,
         }
     }
@@ -175,8 +175,8 @@ impl QuorumTally {
         let mut names: Vec<&str> = replicas.iter().map(|(_, name)| name.as_ref()).collect();
         names.sort_unstable();
         names.dedup();
-        let mut slots = SmallVec::<[Slot; 3]>::with_capacity(replicas.len());
-        let mut owners = SmallVec::<[(NodeId, usize); 3]>::new();
+        let mut slots = SmallVec::<Slot, 3>::with_capacity(replicas.len());
+        let mut owners = SmallVec::<(NodeId, usize), 3>::new();
         let mut sizes = vec![0_u32; names.len()];
         for (nodes, name) in replicas {
             let datacenter = names.partition_point(|other| *other < name.as_ref());
@@ -206,8 +206,8 @@ impl QuorumTally {
         }
         let quorum = is_quorum(&required, &sizes);
         let mut tally = Self {
-            replies: smallvec![ReplyState::Outstanding; owners.len()],
-            slot_states: smallvec![ReplyState::Outstanding; slots.len()],
+            replies: smallvec::from_elem(ReplyState::Outstanding, owners.len()),
+            slot_states: smallvec::from_elem(ReplyState::Outstanding, slots.len()),
             layout: Rc::new(Layout {
                 owners,
                 slots,

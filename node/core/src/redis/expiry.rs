@@ -30,7 +30,7 @@ pub(crate) struct TtlSetting {
     pub is_change: bool,
 }
 
-pub(crate) type TtlSettings = SmallVec<[TtlSetting; 2]>;
+pub(crate) type TtlSettings = SmallVec<TtlSetting, 2>;
 
 impl TtlSetting {
     pub fn from_sibling((&dot, sibling): (&Dot, &Sibling)) -> Option<Self> {
@@ -74,7 +74,7 @@ impl ExpiryEvent<'_> {
 #[derive(Debug, Clone)]
 pub(crate) struct Expiries<'a> {
     timeline: &'a Timeline,
-    past: SmallVec<[ExpiryEvent<'a>; 2]>,
+    past: SmallVec<ExpiryEvent<'a>, 2>,
     newest: Option<TtlSetting>,
     is_newest_past: bool,
 }

@@ -18,7 +18,7 @@ pub(super) type HashOrder = SortedMap<(u64, Bytes), ()>;
 pub(super) struct Element {
     pub cell: Cell,
     /// The stored siblings and runs of increments that make up the cell, ascending.
-    pub dots: SmallVec<[Dot; 1]>,
+    pub dots: SmallVec<Dot, 1>,
 }
 
 #[derive(Debug, Clone, Default)]

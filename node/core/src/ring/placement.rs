@@ -27,7 +27,7 @@ pub struct Ring {
 struct PartitionRouting {
     owners: Vec<Owner>,
     slots: Vec<ReplicaSlot>,
-    stages: smallvec::SmallVec<[SlotStage<NodeId>; 3]>,
+    stages: smallvec::SmallVec<SlotStage<NodeId>, 3>,
     resize: Option<Resize<NodeId>>,
     /// The version and hash of the partition's entry.
     version: (u64, u64),

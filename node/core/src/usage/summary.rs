@@ -149,7 +149,7 @@ impl RecordSummary {
         if version >= TIMELINE_VERSION {
             timeline.read_tail(&mut reader, &actors)?;
         }
-        let initial = Expiries::new(TtlSettings::from_slice(&settings), &timeline, 0);
+        let initial = Expiries::new(TtlSettings::from(&settings[..]), &timeline, 0);
         let latest = match initial.current().filter(|ttl| ttl.deadline_ms.is_some()) {
             _ if !entries.any_survives(&initial, &timeline)? => Visibility::Never,
             Some(ttl)
@@ -173,7 +173,7 @@ struct Entries<'a> {
     text: Option<(Rank, SiblingHeader)>,
     element: Option<Rank>,
     /// The last dot of each range of increments.
-    increments: SmallVec<[Dot; 4]>,
+    increments: SmallVec<Dot, 4>,
 }
 
 impl Entries<'_> {

@@ -206,7 +206,7 @@ impl Increments {
     }
 
     /// Returns the runs of one counter, in the order of their dots.
-    pub(super) fn runs_of(&self, counter: &Counter) -> SmallVec<[IncrementRun<'_>; 4]> {
+    pub(super) fn runs_of(&self, counter: &Counter) -> SmallVec<IncrementRun<'_>, 4> {
         let is_wanted = |run: &IncrementRun<'_>| run.counter == counter;
         let Some(index) = self.index() else { return self.runs().filter(is_wanted).collect() };
         let candidates = index.runs_named(counter.name_hash());
@@ -322,7 +322,7 @@ impl Increments {
         }
         let is_disputed =
             |run: &IncrementRun<'_>| other.within(run.first, run.last).next() != Some(*run);
-        let mut touched: SmallVec<[_; 2]> = if self.map().resembles(other.map())
+        let mut touched: SmallVec<_, 2> = if self.map().resembles(other.map())
             || other_context.range_count() > self.map().len()
         {
             self.runs_beyond(other).filter(is_disputed).collect()
@@ -333,7 +333,7 @@ impl Increments {
         };
         if touched.is_empty() {
             drop(touched);
-            let new: SmallVec<[_; 2]> = other.runs_beyond(self).map(|run| run.first).collect();
+            let new: SmallVec<_, 2> = other.runs_beyond(self).map(|run| run.first).collect();
             let new = new.into_iter().filter_map(|first| other.run_starting_at(first));
             let mut changed = false;
             for part in new.flat_map(|run| run.outside(context)) {
@@ -359,7 +359,7 @@ impl Increments {
         if merged.runs().eq(touched.iter().copied()) {
             return false;
         }
-        let replaced: SmallVec<[Dot; 2]> = touched.into_iter().map(|run| run.first).collect();
+        let replaced: SmallVec<Dot, 2> = touched.into_iter().map(|run| run.first).collect();
         replaced.into_iter().for_each(|first| self.remove(first));
         merged.runs().for_each(|run| self.add(run));
         true

@@ -244,7 +244,7 @@ impl<K: Ord + Clone, V: Clone, S: Clone> SortedMap<K, V, S> {
             self.clone_from(other);
             return !other.is_empty();
         }
-        let mut changes = SmallVec::<[_; 2]>::new();
+        let mut changes = SmallVec::<_, 2>::new();
         for (key, value) in other.beyond(self) {
             let existing = self.get(key);
             let mut merged = existing.unwrap_or(value).clone();

@@ -91,7 +91,7 @@ impl Context {
         if self.is_empty() {
             return self.clone_from(other);
         }
-        let new: SmallVec<[_; 4]> = other.ranges_beyond(self).collect();
+        let new: SmallVec<_, 4> = other.ranges_beyond(self).collect();
         new.into_iter().for_each(|(first, last)| self.insert_run(first, last));
     }
 
@@ -172,7 +172,7 @@ impl Context {
     }
 
     /// Returns the ranges of a run that are not covered, in order, as (first count, last count).
-    pub(super) fn missing(&self, first: Dot, last: u64) -> SmallVec<[(u64, u64); 1]> {
+    pub(super) fn missing(&self, first: Dot, last: u64) -> SmallVec<(u64, u64), 1> {
         let (actor, mut missing) = (first.actor, SmallVec::new());
         let Some(next) = self.contiguous(&actor).checked_add(1) else { return missing };
         let mut from = first.count.max(next);

@@ -86,7 +86,7 @@ impl SiblingSet {
 
 impl View<'_> {
     pub fn etag(&self) -> Option<Etag> {
-        let mut dots: SmallVec<[Dot; 2]> =
+        let mut dots: SmallVec<Dot, 2> =
             self.groups.iter().flat_map(|g| g.dots.iter().copied()).collect();
         dots.sort_unstable();
         (!dots.is_empty()).then(|| Etag::from_dots(&dots))

@@ -40,7 +40,7 @@ pub(super) async fn record_outgoing(control: &Control, document: &Document) -> b
 }
 
 async fn persist(control: &Control, handovers: &Handovers) -> bool {
-    let content = postcard::to_allocvec(handovers).expect("maps of numbers always encode");
+    let content = postcard::to_vec(handovers).expect("maps of numbers always encode");
     control.replace_file(HANDOVERS_FILE, content).await
 }
 

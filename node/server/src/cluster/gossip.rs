@@ -71,7 +71,7 @@ fn send_all(control: &Control, sends: Vec<OutgoingMessage>) {
             }
             Recipient::Address(address) => (None, address),
         };
-        match postcard::to_allocvec(&message) {
+        match postcard::to_vec(&message) {
             Ok(body) => control.peers.notify(node, &address, Request::Gossip(Bytes::from(body))),
             Err(error) => tracing::error!(%error, "cannot encode a gossip message"),
         }

@@ -21,12 +21,12 @@ pub const FILE: &str = "tenures";
 pub struct Tenures(BTreeMap<Partition, u64>);
 
 impl Tenures {
-    pub fn decode(bytes: &[u8]) -> Result<Self, postcard::Error> {
-        postcard::from_bytes(bytes).map(Self)
+    pub fn decode(bytes: &[u8]) -> Result<Self, String> {
+        postcard::from_bytes(bytes).map(Self).map_err(|error| error.to_string())
     }
 
     pub(super) fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(&self.0).expect("a map of numbers always encodes")
+        postcard::to_vec(&self.0).expect("a map of numbers always encodes")
     }
 
     /// Returns the recorded tenure of `partition`, or of the partition that it was split from.

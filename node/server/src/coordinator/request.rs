@@ -117,7 +117,7 @@ pub struct UpdateRequest {
 }
 
 /// A vector that stores a single item without allocating.
-pub type InlineVec<T> = smallvec::SmallVec<[T; 1]>;
+pub type InlineVec<T> = smallvec::SmallVec<T, 1>;
 
 /// Run commands on several keys of a `redis` bucket. Keys are independent: one may fail while
 /// others are written.

@@ -26,12 +26,12 @@ pub(super) fn check_length<T>(
 }
 
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
-    let length = postcard::serialize_with_flavor(value, postcard::ser_flavors::Size::default());
+    let length = postcard::serialized_size(value);
     encode_with_capacity(value, length.unwrap_or(0))
 }
 
 pub(super) fn encode_with_capacity<T: Serialize>(value: &T, capacity: usize) -> Vec<u8> {
-    let bytes = postcard::to_io(value, Vec::with_capacity(capacity));
+    let bytes = postcard::serialize_with_flavor(value, Vec::with_capacity(capacity));
     bytes.expect("plain data of known lengths always encodes into a vector")
 }
 

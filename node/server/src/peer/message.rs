@@ -406,7 +406,8 @@ impl Request {
 impl Reply {
     /// Appends this reply to a [`Reply::Part`], for the item at `index`.
     pub(super) fn append_to(&self, part: &mut Vec<u8>, index: usize) {
-        postcard::to_io(&(index, self), part).expect("plain data encodes into a vector");
+        *part = postcard::serialize_with_flavor(&(index, self), std::mem::take(part))
+            .expect("plain data encodes into a vector");
     }
 
     /// Takes the first reply off a [`Reply::Part`], with the index of its item.

@@ -228,7 +228,7 @@ impl PeerService {
     fn report_moves(&self) -> Result<Reply, Refusal> {
         let worker = &self.worker;
         let report = self.moving.report(&worker.views, worker.replica.store());
-        let bytes = postcard::to_allocvec(&report)
+        let bytes = postcard::to_vec(&report)
             .map_err(|e| Refusal::Unknown(format!("cannot encode the report: {e}")))?;
         Ok(Reply::MoveReport(bytes.into()))
     }
@@ -282,7 +282,7 @@ impl PeerService {
             return Err(Refusal::NotOwner { epoch: ring.epoch() });
         }
         let response = self.reclaim_owner.respond(&view, route.partition, request).await;
-        let bytes = postcard::to_allocvec(&response)
+        let bytes = postcard::to_vec(&response)
             .map_err(|e| Refusal::Unknown(format!("cannot encode the response: {e}")))?;
         Ok(Reply::Message(bytes.into()))
     }

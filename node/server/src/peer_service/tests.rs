@@ -254,7 +254,7 @@ async fn forwarded_reply_is_read_only_only_for_reads() {
         let get = GetRequest { bucket, key, r, sloppy, deadline };
         for (request, read_only) in [(KeyRequest::Put(put), false), (KeyRequest::Get(get), true)] {
             let forwarded =
-                postcard::to_allocvec(&ForwardedRequest::from(&request)).expect("it encodes");
+                postcard::to_vec(&ForwardedRequest::from(&request)).expect("it encodes");
             let (class, route) = (Class::Data, Some(route()));
             let head = RequestHead {
                 arrived: Instant::now(),

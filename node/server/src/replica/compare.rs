@@ -22,7 +22,7 @@ const SCAN_CHUNK: (usize, usize) = (512, 1 << 20);
 const SCANNED_KEYS_MAX: usize = 8_192;
 
 pub fn encode<T: Serialize>(message: &T) -> Bytes {
-    postcard::to_allocvec(message).expect("plain data of known lengths always encodes").into()
+    postcard::to_vec(message).expect("plain data of known lengths always encodes").into()
 }
 
 /// Decodes a message that fills `bytes` exactly.

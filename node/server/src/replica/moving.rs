@@ -78,7 +78,7 @@ impl MoveTracker {
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        postcard::to_allocvec(&*self.transfers()).expect("maps of bytes and numbers always encode")
+        postcard::to_vec(&*self.transfers()).expect("maps of bytes and numbers always encode")
     }
 
     pub fn cursor(&self, transfer: &TransferId) -> TransferCursor {

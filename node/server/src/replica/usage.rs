@@ -205,8 +205,8 @@ impl UsageTracker {
     /// Appends the counters, encoded as a postcard list of [`Counters`].
     pub(super) fn save(&self, out: &mut Vec<u8>) {
         let saved = self.with_cells(|cells| {
-            let out = postcard::to_io(&cells.len(), out)?;
-            cells.iter().try_fold(out, |out, cell| postcard::to_io(&lock(cell).counters, out))
+            postcard::to_extend(&cells.len(), out)?;
+            cells.iter().try_for_each(|cell| postcard::to_extend(&lock(cell).counters, out))
         });
         saved.expect("plain data encodes into a vector");
     }

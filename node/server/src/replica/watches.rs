@@ -24,7 +24,7 @@ const READS_MAX: usize = 128;
 /// At most so many periodic reads begin in this time.
 const PERIODIC_READS: (usize, Duration) = (10, Duration::from_millis(10));
 
-type Registrations = HashMap<u64, SmallVec<[(NodeId, Instant); 1]>>;
+type Registrations = HashMap<u64, SmallVec<(NodeId, Instant), 1>>;
 
 pub struct Watches {
     registrations: [Mutex<Registrations>; SHARDS],

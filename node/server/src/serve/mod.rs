@@ -189,9 +189,7 @@ fn start(config: Config, faults: Faults, options: Options) -> Result<ExitCode, S
             opened.map_err(|_| StartError::Thread("opening the volume was aborted".to_string()))??;
         security.record(&config)?;
         let control_world = world(0);
-        let mut ports = vec![&config.http.listen[..], &config.peer.listen, &config.admin.listen];
-        ports.extend(config.redis.listen.as_deref());
-        net::check_ports_free(&ports)?;
+        net::check_ports_free(&ports(&config))?;
         let (control, inbox) = node::control(&shared, &control_world, parts)?;
         let (close_admin, closing) = watch::channel(false);
         let admin = admin::bind(&shared, &control, &control_world, closing)?;
@@ -231,6 +229,11 @@ fn start(config: Config, faults: Faults, options: Options) -> Result<ExitCode, S
         close_admin.send_replace(true);
         Ok(code)
     }))
+}
+
+fn ports(config: &Config) -> Vec<&str> {
+    let always = [&config.http.listen, &config.peer.listen, &config.admin.listen];
+    always.into_iter().chain(&config.redis.listen).map(String::as_str).collect()
 }
 
 type Opened = Result<(Arc<NodeContext>, ControlParts), StartError>;

@@ -62,6 +62,7 @@ impl Credentials {
         }
         let intermediates = chain[1..].iter().filter_map(|cert| Certificate::from_der(cert).ok());
         let expires = intermediates.fold(own.not_after, |first, cert| first.min(cert.not_after));
+        #[expect(deprecated, reason = "why ring is the provider: see Cargo.toml")]
         let provider = Arc::new(ring::default_provider());
         let key = private_key(&files.key, &path_of(KEY), &provider)?;
         let (mut roots, mut earliest_ca_expiry) = (RootCertStore::empty(), u64::MAX);

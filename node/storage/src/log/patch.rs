@@ -49,7 +49,7 @@ pub(crate) fn diff((sequence, base): (u64, &[u8]), new: &[u8]) -> Option<Vec<u8>
 
 fn common_prefix(a: &[u8], b: &[u8]) -> usize {
     const BLOCK: usize = 128;
-    let blocks = a.chunks_exact(BLOCK).zip(b.chunks_exact(BLOCK));
+    let blocks = a.as_chunks::<BLOCK>().0.iter().zip(b.as_chunks::<BLOCK>().0);
     let matched = BLOCK * blocks.take_while(|(a, b)| a == b).count();
     matched + a[matched..].iter().zip(&b[matched..]).take_while(|(a, b)| a == b).count()
 }

@@ -137,7 +137,7 @@ impl FilterBuilder {
         for hash in &self.hashes {
             let start = block_index(*hash, blocks) as usize * BLOCK_BYTES;
             for (salt, word) in
-                SALTS.iter().zip(filter[start..start + BLOCK_BYTES].chunks_exact_mut(4))
+                SALTS.iter().zip(filter[start..start + BLOCK_BYTES].as_chunks_mut::<4>().0)
             {
                 let bit = (*hash as u32).wrapping_mul(*salt) >> 27;
                 word[(bit / 8) as usize] |= 1 << (bit % 8);

@@ -41,7 +41,7 @@ impl ResidentBudget {
     /// Reserves `bytes`, or returns `None` if that would exceed the limit.
     pub(crate) fn reserve(self: &Arc<Self>, bytes: u64) -> Option<Reservation> {
         let try_add = |used: u64| used.checked_add(bytes).filter(|sum| *sum <= self.limit);
-        self.used.fetch_update(Ordering::Relaxed, Ordering::Relaxed, try_add).ok()?;
+        self.used.try_update(Ordering::Relaxed, Ordering::Relaxed, try_add).ok()?;
         Some(Reservation { budget: self.clone(), bytes })
     }
 }

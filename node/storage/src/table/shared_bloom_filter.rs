@@ -44,7 +44,7 @@ impl SharedFilter {
     /// Adds keys by their [`filter_hash`](super::filter_hash), or returns false if not all fit.
     pub(crate) fn add(&self, hashes: &[u64]) -> bool {
         let subtract = |remaining_keys: usize| remaining_keys.checked_sub(hashes.len());
-        if self.remaining_keys.fetch_update(Relaxed, Relaxed, subtract).is_err() {
+        if self.remaining_keys.try_update(Relaxed, Relaxed, subtract).is_err() {
             return false;
         }
         for hash in hashes {

@@ -23,7 +23,7 @@ fn key(i: u64) -> TableKey {
 fn value(i: u64, round: u64) -> Bytes {
     let mut state = (i + round).wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = vec![0; VALUE_BYTES];
-    for part in bytes.chunks_exact_mut(8) {
+    for part in bytes.as_chunks_mut::<8>().0 {
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;

@@ -24,7 +24,7 @@ impl Example {
 /// Returns the examples that run without Kubernetes, in page order.
 pub fn examples(page: &str) -> Vec<Example> {
     let parts: Vec<&str> = page.split("```").collect();
-    let blocks = parts.chunks_exact(2).filter_map(|pair| {
+    let blocks = parts.as_chunks::<2>().0.iter().filter_map(|pair| {
         let above = pair[0].trim_end().lines().last().unwrap_or_default();
         (!above.starts_with(RUN_BY)).then_some(pair[1])
     });

@@ -70,6 +70,7 @@ impl NodeCertificates {
         let parsed = ParsedCertificate::try_from(&certificate).expect("a certificate");
         let own = Certificate::from_der(&other.certificate).expect("a certificate");
         let valid_at = own.not_after.duration_since(UNIX_EPOCH).expect("a date") - DAYS;
+        #[expect(deprecated, reason = "why ring is the provider: see Cargo.toml")]
         let algorithms = ring::default_provider().signature_verification_algorithms.all;
         let now = UnixTime::since_unix_epoch(valid_at);
         let roots = &self.trusts;

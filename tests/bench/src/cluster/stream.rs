@@ -22,6 +22,7 @@ pub fn tls_client_config(file: &Path) -> Result<Arc<ClientConfig>, String> {
     for certificate in CertificateDer::pem_file_iter(file).map_err(|e| describe(&e))? {
         roots.add(certificate.map_err(|e| describe(&e))?).map_err(|e| describe(&e))?;
     }
+    #[expect(deprecated, reason = "why ring is the provider: see Cargo.toml")]
     let config = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_safe_default_protocol_versions()
         .map_err(|e| describe(&e))?;

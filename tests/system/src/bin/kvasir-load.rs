@@ -225,7 +225,7 @@ async fn load(run: Run, control: ControlDir) -> ExitCode {
     sessions(&plan, &target, &recorder, &control, false).await;
     state.set("running");
     sessions(&plan, &target, &recorder, &control, true).await;
-    for number in 1.. {
+    for number in 1..=u64::MAX {
         state.set("waiting");
         while control.requested_report() < number {
             tokio::time::sleep(POLL_INTERVAL).await;

@@ -94,8 +94,9 @@ impl FakeS3 {
     pub async fn start_behind_proxy(&self, tls: &std::path::Path) -> std::net::SocketAddr {
         let chain = vec![CertificateDer::from_pem_file(tls.join("tls.crt")).unwrap()];
         let key = PrivateKeyDer::from_pem_file(tls.join("tls.key")).unwrap();
-        let config =
-            ServerConfig::builder().with_no_client_auth().with_single_cert(chain, key).unwrap();
+        #[expect(deprecated, reason = "why ring is the provider: see Cargo.toml")]
+        let builder = ServerConfig::builder();
+        let config = builder.with_no_client_auth().with_single_cert(chain, key).unwrap();
         let (acceptor, storage) = (TlsAcceptor::from(Arc::new(config)), self.start().await);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();

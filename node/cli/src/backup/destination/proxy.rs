@@ -22,7 +22,7 @@ pub fn matcher(environment: &Environment) -> Matcher {
         .all(value("all_proxy"))
         .http(value("http_proxy"))
         .https(value("https_proxy"));
-    proxies.no(value("no_proxy")).build()
+    proxies.no(value("no_proxy")).build_lossy()
 }
 
 /// Returns a URL's `host:port`.

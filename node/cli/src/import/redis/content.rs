@@ -131,7 +131,7 @@ fn parse_collection(kind: KeyType, elements: Vec<Reply>, max_bytes: usize) -> Ke
     if !is_complete || bytes + (count * ELEMENT_OVERHEAD_BYTES) as u64 > max_bytes as u64 {
         return KeyContent::TooLarge(bytes);
     }
-    let (pairs, mut fields) = (texts.chunks_exact(2), Vec::new());
+    let (pairs, mut fields) = (texts.as_chunks::<2>().0.iter(), Vec::new());
     let has_geohashes = kind == KeyType::SortedSet && pairs.clone().all(|p| is_geohash(&p[1]));
     let value = match kind {
         _ if count == 0 => return KeyContent::Gone,

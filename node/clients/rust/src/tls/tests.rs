@@ -36,6 +36,7 @@ fn client_tls(authority: &Authority, identity: Option<&IssuedCertificate>) -> Tl
 
 /// Starts a server with this certificate. Given `client_ca`, it requires a client certificate.
 async fn serve(issued: &IssuedCertificate, client_ca: Option<&Authority>) -> String {
+    #[expect(deprecated, reason = "why ring is the provider: see Cargo.toml")]
     let provider = Arc::new(ring::default_provider());
     let config = ServerConfig::builder_with_provider(provider.clone())
         .with_safe_default_protocol_versions()

@@ -152,7 +152,7 @@ struct Cost {
 }
 
 fn bytes<T: serde::Serialize>(message: &T) -> usize {
-    postcard::to_allocvec(message).unwrap().len()
+    postcard::to_vec(message).unwrap().len()
 }
 
 /// Runs an exchange over all 8 partitions of a ring.

@@ -227,7 +227,7 @@ fn replica_use_depends_on_tenure_and_condition() {
         [(ReplicaCondition::Incomplete, true), (ReplicaCondition::RolledBack, false)]
     {
         let replica = |holder| replica(holder, condition);
-        assert_eq!(replica(C).acknowledges_as(&COPYING), Some(C).filter(|_| takes_writes));
+        assert_eq!(replica(C).acknowledges_as(&COPYING), takes_writes.then_some(C));
         assert!(!replica(C).serves_reads(&COPYING) && !replica(C).may_be_streamed(&COPYING, 7));
         assert!(
             !replica(other.holder).may_be_merged(&FENCING, 7)

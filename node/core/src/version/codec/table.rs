@@ -37,7 +37,7 @@ const ROW_MIN_BYTES: usize = 12;
 const SIBLING_MIN_BYTES: usize = 11;
 const RUN_MIN_BYTES: usize = 4;
 
-pub(crate) type Actors = SmallVec<[Actor; 6]>;
+pub(crate) type Actors = SmallVec<Actor, 6>;
 
 /// Appends a context, and returns its actor table.
 pub(crate) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Actors {
@@ -67,7 +67,7 @@ pub(crate) fn put_rows(out: &mut Vec<u8>, context: &Context) -> Actors {
 
 /// Appends the part of a sibling set that follows the version byte.
 pub(crate) fn put_set(out: &mut Vec<u8>, set: &SiblingSet, version: u8) {
-    let timeline = Some(set.timeline()).filter(|_| version >= TIMELINE_VERSION);
+    let timeline = (version >= TIMELINE_VERSION).then_some(set.timeline());
     timeline.inspect(|timeline| timeline.put_head(out));
     let actors = put_rows(out, set.context());
     let mut index_of = actor_indexes(&actors);

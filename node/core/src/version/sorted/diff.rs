@@ -32,7 +32,7 @@ fn unshared_leaves<K: Ord, V, S>(roots: [&Node<K, V, S>; 2]) -> [Vec<&Child<K, V
         (roots.map(Node::height), [Vec::<&Child<K, V, S>>::new(), Vec::new()]);
     for height in (1..=heights[0].max(heights[1])).rev() {
         let [left, right] = [0, 1].map(|side| {
-            let root = Some(roots[side]).filter(|_| heights[side] == height);
+            let root = (heights[side] == height).then_some(roots[side]);
             let parents = std::mem::take(&mut sides[side]).into_iter().map(Child::node);
             parents.chain(root).flat_map(Node::children)
         });

@@ -232,7 +232,7 @@ impl Owners {
         let response = if owner == led.view.me {
             self.local_owner.respond(&led.view, led.partition(), request).await
         } else {
-            let body = postcard::to_extend(&request, vec![PROTOCOL]).ok()?;
+            let body = postcard::serialize_with_flavor(&request, vec![PROTOCOL]).ok()?;
             match self.call(led, owner, Request::Reclaim(body.into())).await? {
                 (Reply::Message(bytes), _) => postcard::from_bytes(&bytes).ok()?,
                 (reply, _) => {

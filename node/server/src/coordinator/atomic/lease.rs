@@ -125,7 +125,7 @@ pub(super) async fn hold<T>(
 /// merging command at a local consistency level does not wait for another data center.
 pub(crate) fn grantors(plan: &Plan, kind: BatchKind) -> Nodes {
     let local = kind == BatchKind::Merging && plan.settings.w.is_local();
-    let mut owners: SmallVec<[&Owner; 3]> =
+    let mut owners: SmallVec<&Owner, 3> =
         plan.readers().filter(|owner| owner.coordinates && !(local && owner.remote)).collect();
     owners.sort_unstable_by_key(|owner| owner.node);
     let first = plan.key.hash() % owners.len().max(1) as u64;

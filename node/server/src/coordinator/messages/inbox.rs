@@ -10,7 +10,7 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll, Waker};
 
 use kvasir_core::id::NodeId;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use tokio::time::{Instant, timeout_at};
 
 use crate::batcher::run_now;
@@ -24,12 +24,12 @@ pub(crate) enum Response<T> {
 }
 
 /// Each response with the index of its key.
-type Queue<T> = SmallVec<[(usize, NodeId, Response<T>); 2]>;
+type Queue<T> = SmallVec<(usize, NodeId, Response<T>), 2>;
 
 struct Shared<T> {
     queue: RefCell<Queue<T>>,
     /// For each key, whether its responses still matter.
-    awaited: RefCell<SmallVec<[bool; 16]>>,
+    awaited: RefCell<SmallVec<bool, 16>>,
     waker: Cell<Option<Waker>>,
     /// Set once the operation must use its own timer.
     alerted: Cell<bool>,
@@ -63,7 +63,7 @@ impl<T> Inbox<T> {
 
     pub fn for_keys(keys: usize, deadline: Instant) -> Self {
         let (queue, awaited) =
-            (Queue::with_capacity(keys).into(), RefCell::new(smallvec![true; keys]));
+            (Queue::with_capacity(keys).into(), RefCell::new(smallvec::from_elem(true, keys)));
         let (waker, alerted) = Default::default();
         Self { shared: Rc::new(Shared { queue, awaited, waker, alerted }), deadline }
     }

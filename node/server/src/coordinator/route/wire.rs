@@ -481,7 +481,7 @@ mod tests {
             {
                 let forwarded: ForwardedRequest = postcard::from_bytes(request).unwrap();
                 let typed = forwarded.into_request(Instant::now()).unwrap();
-                *request = postcard::to_allocvec(&ForwardedRequest::from(&typed)).unwrap().into();
+                *request = postcard::to_vec(&ForwardedRequest::from(&typed)).unwrap().into();
             }
         }
         (format!("{decoded:?}"), decoded.encode())
@@ -492,7 +492,7 @@ mod tests {
         if let Reply::Coordinated(response) = &mut reply {
             let outcome =
                 postcard::from_bytes::<ForwardedResponse>(response).unwrap().into_outcome(&[]);
-            *response = postcard::to_allocvec(&ForwardedResponse::from(outcome)).unwrap().into();
+            *response = postcard::to_vec(&ForwardedResponse::from(outcome)).unwrap().into();
         }
         (format!("{reply:?}"), reply.encode())
     }
@@ -505,15 +505,15 @@ mod tests {
         };
         let old = [3, 17, 1, b'r', 0];
         assert_eq!(postcard::from_bytes(&old), Ok(error(None)));
-        assert_eq!(postcard::to_allocvec(&error(None)).unwrap(), old);
-        let new = postcard::to_allocvec(&error(Some("e"))).unwrap();
+        assert_eq!(postcard::to_vec(&error(None)).unwrap(), old);
+        let new = postcard::to_vec(&error(Some("e"))).unwrap();
         assert_eq!(postcard::from_bytes(&new), Ok(error(Some("e"))));
     }
 
     #[test]
     fn interrupted_write_is_a_missed_quorum_with_a_reason() {
         let error = RequestError::Moved { epoch: 2 }.after_stored_round(1);
-        let new = postcard::to_allocvec(&ForwardedResponse::from(Err(error.clone()))).unwrap();
+        let new = postcard::to_vec(&ForwardedResponse::from(Err(error.clone()))).unwrap();
         let decode = |bytes| {
             postcard::from_bytes::<ForwardedResponse>(bytes).unwrap().into_outcome(&[]).unwrap_err()
         };
@@ -536,7 +536,7 @@ mod tests {
                 "reply" => reply_round_trip(&frame.body),
                 _ => {
                     let hello = Hello::parse(&frame).unwrap();
-                    (format!("{hello:?}"), postcard::to_allocvec(&hello).unwrap())
+                    (format!("{hello:?}"), postcard::to_vec(&hello).unwrap())
                 }
             };
             assert_eq!(decoded.split([' ', '(']).next(), Some(variant), "{line}");

@@ -142,7 +142,7 @@ fn sorted<'a, K: Ord + Copy>(
     owners: impl Iterator<Item = &'a Owner>,
     mut key: impl FnMut(&Owner) -> K,
 ) -> Nodes {
-    let mut keyed: SmallVec<[(K, &Owner); 6]> = owners.map(|owner| (key(owner), owner)).collect();
+    let mut keyed: SmallVec<(K, &Owner), 6> = owners.map(|owner| (key(owner), owner)).collect();
     keyed.sort_by_key(|(key, _)| *key);
     keyed.iter().map(|(_, owner)| owner.node).collect()
 }

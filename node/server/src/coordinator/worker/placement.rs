@@ -18,7 +18,7 @@ use crate::replica::{ClusterView, FormedCluster};
 const CACHED_MAX: usize = 4_096;
 
 /// The owners of a partition; the usual three need no allocation.
-pub(crate) type Nodes = SmallVec<[NodeId; 3]>;
+pub(crate) type Nodes = SmallVec<NodeId, 3>;
 
 /// A node that stores the partition's writes.
 #[derive(Debug)]
@@ -56,9 +56,9 @@ pub struct Placement {
     /// Sent with each message, so that replicas notice a stale coordinator.
     pub route: Route,
     /// The local data center first, and in each the preferred nodes first.
-    pub owners: SmallVec<[Owner; 3]>,
+    pub owners: SmallVec<Owner, 3>,
 
-    tallies: RefCell<SmallVec<[TallyTemplate; 2]>>,
+    tallies: RefCell<SmallVec<TallyTemplate, 2>>,
 }
 
 impl Placement {
@@ -70,7 +70,7 @@ impl Placement {
             ring.version(partition).ok_or_else(|| RequestError::NotServing {
                 reason: "the cluster document names no owner of this key".to_string(),
             })?;
-        let mut owners = SmallVec::<[Owner; 3]>::new();
+        let mut owners = SmallVec::<Owner, 3>::new();
         for slot in ring.slots(partition) {
             owners.extend(slot.writers.iter().map(|&node| Owner {
                 node,

@@ -25,7 +25,7 @@ pub struct ScriptCache(Mutex<Cache<String, Bytes, BySize>>);
 
 impl Default for ScriptCache {
     fn default() -> Self {
-        Self(Mutex::new(Cache::with_weighter(1_024, BYTES_MAX, BySize)))
+        Self(Mutex::new(Cache::with_weighter(BYTES_MAX, BySize)))
     }
 }
 

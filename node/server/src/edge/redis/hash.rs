@@ -15,7 +15,7 @@ pub fn hset(args: &[Bytes], _: u64) -> Parsed {
         let name = if is_hmset { "hmset" } else { "hset" };
         return error(&format!("ERR wrong number of arguments for '{name}' command"));
     }
-    let fields = args[2..].chunks_exact(2).map(|pair| (pair[0].clone(), pair[1].clone()));
+    let fields = args[2..].as_chunks::<2>().0.iter().map(|pair| (pair[0].clone(), pair[1].clone()));
     plan_op(&args[1], KeyOp::SetFields(fields.collect()), move |output| match output {
         Output::Count(_) if is_hmset => RedisReply::OK,
         other => other.into(),

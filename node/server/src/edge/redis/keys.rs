@@ -182,7 +182,7 @@ pub fn mset(args: &[Bytes], _: u64) -> Parsed {
     if args.len().is_multiple_of(2) {
         return error("ERR wrong number of arguments for 'mset' command");
     }
-    let pairs = args[1..].chunks_exact(2);
+    let pairs = args[1..].as_chunks::<2>().0.iter();
     let step = |value: &Bytes| KeyCommand::from(KeyOp::Set(value.clone(), Expiry::Never));
     plan_steps(pairs.map(|pair| (pair[0].clone(), step(&pair[1]))).collect(), |_| RedisReply::OK)
 }

@@ -159,7 +159,7 @@ impl Interpreter for LuaEngine {
 
 /// Encodes a script's reply for the node that the client is connected to.
 fn encode(reply: Reply) -> Bytes {
-    postcard::to_allocvec(&reply).expect("plain data encodes into a vector").into()
+    postcard::to_vec(&reply).expect("plain data encodes into a vector").into()
 }
 
 /// Decodes a script's reply from the result of its operation. A node of 0.9 puts the RESP2 form
@@ -248,7 +248,7 @@ mod tests {
     #[test]
     fn script_reply_keeps_resp3_types_also_after_the_resp2_form_of_0_9() {
         let reply = Reply::Map(vec![(Reply::Set(Vec::new()), Reply::Double("1.5".into()))]);
-        let doubled = postcard::to_allocvec(&(reply.to_resp2(), &reply)).unwrap();
+        let doubled = postcard::to_vec(&(reply.to_resp2(), &reply)).unwrap();
         for encoded in [encode(reply), doubled.into()] {
             for (resp3, expected) in
                 [(true, "%1\r\n~0\r\n,1.5\r\n"), (false, "*2\r\n*0\r\n$3\r\n1.5\r\n")]

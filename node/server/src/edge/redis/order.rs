@@ -90,7 +90,7 @@ impl<'a> StepGroup<'a> {
 }
 
 /// Sorts the steps into execution order, and returns the number of steps in each wave.
-pub(super) fn waves(steps: &mut [KeyStep], submission: Submission) -> SmallVec<[usize; 2]> {
+pub(super) fn waves(steps: &mut [KeyStep], submission: Submission) -> SmallVec<usize, 2> {
     if steps.windows(2).all(|pair| pair[0].key == pair[1].key) {
         return Some(steps.len()).filter(|count| *count > 0).into_iter().collect();
     }
@@ -124,7 +124,7 @@ pub(super) fn waves(steps: &mut [KeyStep], submission: Submission) -> SmallVec<[
 }
 
 /// Appends the wave's length, split at [`WAVE_KEYS_MAX`] keys. Steps on one key stay together.
-fn split_long(wave: &[KeyStep], lengths: &mut SmallVec<[usize; 2]>) {
+fn split_long(wave: &[KeyStep], lengths: &mut SmallVec<usize, 2>) {
     if wave.len() <= WAVE_KEYS_MAX {
         return lengths.push(wave.len());
     }

@@ -378,10 +378,10 @@ impl HandoffModel {
             if memory != disk {
                 let mut next = *world;
                 next.nodes[node].disk = memory;
-                for write in 0..WRITES {
-                    let running = next.writes[write].phase == Phase::Running;
-                    if running && has(memory, write) && has(next.writes[write].sent_to, node) {
-                        next.writes[write].stored |= bit(node);
+                for (at, write) in next.writes.iter_mut().enumerate() {
+                    let running = write.phase == Phase::Running;
+                    if running && has(memory, at) && has(write.sent_to, node) {
+                        write.stored |= bit(node);
                     }
                 }
                 out.push((Step::Sync { node }, next));

@@ -259,12 +259,12 @@ impl Session {
     async fn run_pending(
         &self,
         port: &RedisPort,
-        (commands, pending): &mut (SmallVec<[&[Bytes]; 64]>, Vec<CommandPlan>),
+        (commands, pending): &mut (SmallVec<&[Bytes], 64>, Vec<CommandPlan>),
         out: &mut ReplyBuffer,
         stats: &mut PipelineStats<'_>,
     ) {
         if !pending.is_empty() {
-            let operations: SmallVec<[_; 64]> = pending.iter().map(key_operation).collect();
+            let operations: SmallVec<_, 64> = pending.iter().map(key_operation).collect();
             let reply_bytes = port.new_reply_counter();
             let (replies, slowest) = port
                 .run((self.database, self.arrived), std::mem::take(pending), &reply_bytes)

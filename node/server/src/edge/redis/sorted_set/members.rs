@@ -47,7 +47,8 @@ pub fn zadd(args: &[Bytes], _: u64) -> Parsed {
         };
         return plan_increment(&args[1], member, by, condition);
     }
-    let members = pairs.chunks_exact(2).map(|pair| Ok((pair[1].clone(), parse_score(&pair[0])?)));
+    let members =
+        pairs.as_chunks::<2>().0.iter().map(|pair| Ok((pair[1].clone(), parse_score(&pair[0])?)));
     let members = members.collect::<Result<_, RedisReply>>()?;
     let op = SortedSetOp::Add { members, condition, counts_updates };
     plan_op(&args[1], KeyOp::SortedSet(op.into()), RedisReply::from)
