@@ -135,7 +135,7 @@ class Failover:
     attempt_timeout: float
 
     @classmethod
-    def create(cls, urls: str | Sequence[str], options: ClientOptions) -> "Failover":
+    def create(cls, urls: str | Sequence[str], options: ClientOptions) -> Failover:
         check(options, set(ClientOptions.__annotations__))
         if not isinstance(options.get("token"), str | None):
             raise TypeError("token must be str: use token_file for one that changes")

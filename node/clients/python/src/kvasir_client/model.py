@@ -22,7 +22,7 @@ class Value:
     content_type: str | None = None
 
     @classmethod
-    def from_json(cls, sibling: dict[str, Any]) -> "Value":
+    def from_json(cls, sibling: dict[str, Any]) -> Value:
         return cls(b64decode(sibling["value_b64"]), sibling.get("content_type"))
 
 

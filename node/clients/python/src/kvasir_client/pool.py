@@ -13,13 +13,11 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
-from typing import Generic, TypeVar
 
 import httpx
 
 from .failover import Attempt, ClientOptions, Nodes
 
-Http = TypeVar("Http", httpx.Client, httpx.AsyncClient)
 IDLE_MAX = 64
 AGE_MAX = 60.0
 """Lets a load balancer spread the clients again after nodes were added or restarted."""
@@ -52,7 +50,7 @@ class Tls:
 
 
 @dataclass(eq=False)
-class Connection(Generic[Http]):
+class Connection[Http: (httpx.Client, httpx.AsyncClient)]:
     http: Http
     node: int
     generation: int
@@ -62,7 +60,7 @@ class Connection(Generic[Http]):
     """Lets another thread interrupt a blocking read."""
 
 
-class Pool(Generic[Http]):
+class Pool[Http: (httpx.Client, httpx.AsyncClient)]:
     """The connections of one process, or of one event loop."""
 
     def __init__(self, nodes: Nodes, tls: Tls, connect: Callable[..., Http]) -> None:
