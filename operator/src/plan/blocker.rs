@@ -60,8 +60,8 @@ pub enum Blocker {
     )]
     SeveralClusters(String),
     #[error(
-        "pod {pod} cannot join, because its volume belongs to cluster {found}: delete PVC \
-         {claim} and the pod to start it on an empty volume"
+        "pod {pod} cannot join, because its volume belongs to cluster {found}: if you do not need \
+         its data, delete PVC {claim} and the pod to start it on an empty volume"
     )]
     ForeignVolume {
         pod: String,
@@ -69,6 +69,12 @@ pub enum Blocker {
         /// The cluster that the volume belongs to.
         found: String,
     },
+    #[error(
+        "the volumes hold cluster {0}, but this KVCluster was formed as another, of which no node \
+         responds: to use them, delete and recreate the KVCluster, with \
+         spec.storage.retention.whenDeleted at Retain"
+    )]
+    OtherCluster(String),
     #[error(
         "cluster {0} was already formed, but every responding node has an empty volume, and a \
          cluster is never formed twice: restore its volumes, or delete and recreate the KVCluster"
@@ -268,6 +274,7 @@ impl Blocker {
             Self::RackLocationMismatch { .. } => "RackElsewhere",
             Self::SeveralClusters(_) => "SeveralClusters",
             Self::ForeignVolume { .. } => "ForeignVolume",
+            Self::OtherCluster(_) => "OtherCluster",
             Self::VolumesLost(_) => "VolumesLost",
             Self::RetainedRack { .. } => "RetainedRack",
             Self::RetainedPod { .. } => "RetainedVolume",
@@ -323,6 +330,7 @@ impl Blocker {
             | Self::RackLocationMismatch { .. } => condition::VALID,
             Self::SeveralClusters(_)
             | Self::ForeignVolume { .. }
+            | Self::OtherCluster(_)
             | Self::VolumesLost(_)
             | Self::NameTaken(_)
             | Self::SecretTaken { .. }

@@ -64,7 +64,7 @@ pub fn due(
         return result;
     }
     if let Some((pod, row)) = known().find_map(|pod| data_owner(view, pod).map(|row| (pod, row))) {
-        check_can_leave(snapshot, view, pod, &[row])?;
+        check_can_leave(view, pod, &[row])?;
         if let Some(result) = leave(pod) {
             return result;
         }
@@ -95,7 +95,7 @@ pub fn handover(
         why: describe_pending_pod(snapshot, view, racks),
     };
     let row = view.node_id_of(pod).and_then(|id| view.member(id)).ok_or_else(waiting)?;
-    check_can_leave(snapshot, view, pod, &[row]).map_err(|blocker| match blocker {
+    check_can_leave(view, pod, &[row]).map_err(|blocker| match blocker {
         Blocker::TooFewMachines { .. } => waiting(),
         other => other,
     })?;
@@ -141,7 +141,7 @@ fn following_leavers(
             break;
         };
         leaving.push(row);
-        if check_can_leave(snapshot, view, pod, &leaving).is_err() {
+        if check_can_leave(view, pod, &leaving).is_err() {
             leaving.pop();
             break;
         }
@@ -152,7 +152,6 @@ fn following_leavers(
 
 /// Checks that the `leaving` members, which own data, can leave now. `pod` runs the last of them.
 fn check_can_leave(
-    snapshot: &Snapshot,
     view: &ClusterView,
     pod: &ObservedPod,
     leaving: &[&NodeStatus],
@@ -166,9 +165,9 @@ fn check_can_leave(
     };
     let machines: BTreeSet<&str> =
         view.members().filter(stays).map(|other| other.machine.as_str()).collect();
-    let mut factors = snapshot.cluster.spec.replication.factors.iter();
-    let factor = factors.find(|factor| factor.datacenter == row.datacenter);
-    let replication_factor = factor.map_or(0, |factor| factor.factor);
+    // The ring's factor, since a handover does not wait for that of the spec.
+    let factor = view.cluster().and_then(|cluster| cluster.replication.get(&row.datacenter));
+    let replication_factor = factor.map_or(0, |factor| factor.cast_signed());
     if (machines.len() as i64) < i64::from(replication_factor) {
         return Err(Blocker::TooFewMachines {
             pod: pod.name.clone(),

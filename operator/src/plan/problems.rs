@@ -72,6 +72,11 @@ fn pod_problems(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
         pod: pod.name.clone(),
         command: names::delete_volume_command(&snapshot.cluster, &pod.name),
     }));
+    // After a restore, these volumes are the data to keep.
+    if let Some((_, found)) = view.foreign.first().filter(|_| view.own.is_empty()) {
+        blockers.push(Blocker::OtherCluster(found.clone()));
+        return blockers;
+    }
     blockers.extend(view.foreign.iter().map(|(pod, found)| Blocker::ForeignVolume {
         pod: pod.name.clone(),
         claim: pod.volume.clone(),

@@ -13,7 +13,7 @@ use super::bootstrap::pod_target;
 use super::loss::{self, LossPlan};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{confirmation, shape};
+use super::{confirmation, doomed, shape};
 use crate::crd::LossStatus;
 use crate::planted::{Bug, is_planted};
 use crate::render::names;
@@ -21,7 +21,10 @@ use crate::snapshot::Snapshot;
 
 /// Returns `None` if the cluster needs no recovery.
 pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> Option<LossPlan> {
-    let status = view.newest().filter(|_| !snapshot.cluster.spec.hibernated)?;
+    // Hibernation waits for volumes that are being deleted, and those may wait for a recovery.
+    let is_stopping =
+        snapshot.cluster.spec.hibernated && doomed::recorded(snapshot).next().is_none();
+    let status = view.newest().filter(|_| !is_stopping)?;
     let request = &status.recovery.clone().or_else(|| without_removed_site(snapshot, view))?;
     // The operator may reach members that the survivors do not. They could not be fenced.
     if request.lost.iter().any(|id| view.own.contains_key(id)) {

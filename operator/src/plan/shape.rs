@@ -17,7 +17,7 @@ use super::racks::RackPlan;
 use super::repair::fnv1a_hex;
 use super::step::Step;
 use super::view::ClusterView;
-use super::{levels, moves, rebalance, replace};
+use super::{doomed, levels, moves, rebalance, replace};
 use crate::crd::{Operation, OperationStep, OperationType};
 use crate::snapshot::Snapshot;
 
@@ -86,12 +86,29 @@ fn check_prepared(
             ));
         }
     }
+    check_keeps_data(snapshot, view, wanted)?;
     if rebalance::awaits_new_pod(snapshot, view) {
         return Err("a new node has yet to join".to_owned());
     }
     match levels::step(snapshot, view) {
         Ok(Some(_)) => Err("the default levels change first".to_owned()),
         _ => Ok(()),
+    }
+}
+
+/// Copies are removed only while every volume that could keep the last one is there to stay.
+fn check_keeps_data(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    wanted: &BTreeMap<String, u32>,
+) -> Result<(), String> {
+    let mut current = view.cluster().into_iter().flat_map(|cluster| &cluster.replication);
+    if current.all(|(name, factor)| wanted.get(name) >= Some(factor)) {
+        return Ok(());
+    }
+    match doomed::members(snapshot, view).next() {
+        Some(pod) => Err(format!("PVC {} is being deleted, and is replaced first", pod.volume)),
+        None => view.check_healthy(),
     }
 }
 
@@ -123,6 +140,7 @@ pub fn advance(snapshot: &Snapshot, view: &ClusterView, operation: &Operation) -
         }
         Some(status) => moves::finish(view, operation, status),
         None if operation.step == OperationStep::Cancelling
+            || check_keeps_data(snapshot, view, &wanted).is_err()
             || !is_wanted(snapshot, view, operation) =>
         {
             Progress::Finished

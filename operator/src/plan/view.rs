@@ -207,6 +207,12 @@ impl<'a> ClusterView<'a> {
         if let Some(row) = self.members().find(|row| row.liveness != Liveness::Alive) {
             return Err(format!("node {} is not up", row.id));
         }
+        // Gossip notices only later. The pod may take its volume along.
+        if let Some(row) =
+            self.members().find(|row| self.pod_of(row.id).is_none_or(|pod| pod.deleting))
+        {
+            return Err(format!("the pod of node {} is terminating, or does not respond", row.id));
+        }
         let at_risk = self.own.values().find(|response| {
             let member = self.member(response.status.answered_by).is_some();
             // This verdict ignores full disks, so that they do not block a scale-up.

@@ -164,6 +164,64 @@ async fn copies_are_removed_only_by_the_printed_command_and_only_once() {
     assert_eq!(document(&bench).replication["dc1"], 3);
 }
 
+#[tokio::test]
+async fn copies_are_not_reduced_onto_a_pod_that_is_terminating() {
+    let mut bench = formed("dc1=3").await;
+    bench.edit(|spec| spec["replication"]["factors"][0]["factor"] = json!(1));
+    converge(&bench).await;
+    let annotation = bench.printed_annotation("Valid").expect("a command");
+    bench.delete_claim("demo-dc1-1");
+    bench.delete("pods", "demo-dc1-1");
+    bench.annotate(&annotation);
+    // Kubernetes takes no turn, so the node in the deleted pod still responds.
+    let mut run = bench.new_run(None);
+    for _ in 0..4 {
+        bench.pass(&mut run).await;
+        assert_eq!(bench.status()["operation"], Value::Null);
+    }
+    converge_without_loss(&mut bench).await;
+    assert_healthy(&bench, 3);
+    assert_eq!(document(&bench).replication["dc1"], 1);
+}
+
+#[tokio::test]
+async fn survivor_on_a_deleted_claim_gets_its_copies_back_also_before_hibernation() {
+    let bench = formed("dc1=3").await;
+    let before = claim_uids(&bench);
+    bench.delete_claim("demo-dc1-2");
+    ["demo-dc1-0", "demo-dc1-1"].iter().for_each(|pod| bench.lose_volume(pod));
+    bench.edit(|spec| spec["hibernated"] = json!(true));
+    converge(&bench).await;
+    let printed = ["Degraded", "Available"].map(|kind| bench.printed_annotation(kind));
+    bench.annotate(&printed.into_iter().flatten().next().expect("a command"));
+    converge(&bench).await;
+    assert_eq!(bench.condition("Hibernated").0, "True", "{:#}", bench.status());
+    bench.edit(|spec| spec["hibernated"] = json!(false));
+    assert_reaches(&bench, "dc1=3").await;
+    assert!(claim_uids(&bench).iter().all(|uid| !before.contains(uid)));
+}
+
+#[tokio::test]
+async fn volumes_restored_under_a_new_empty_cluster_are_not_advised_away() {
+    let bench = formed("dc1=3").await;
+    let (restored, cluster) = (claim_uids(&bench), bench.status()["clusterID"].clone());
+    bench.names("pods").iter().for_each(|pod| bench.lose_volume(pod));
+    bench.reinstall(|spec| set_shape(spec, "dc1=3"));
+    converge(&bench).await;
+    bench.edit(|spec| spec["hibernated"] = json!(true));
+    converge(&bench).await;
+    for (empty, old) in claim_uids(&bench).iter().zip(&restored) {
+        bench.world.nodes().swap_volumes(empty.as_str().unwrap(), old.as_str().unwrap());
+    }
+    bench.edit(|spec| spec["hibernated"] = json!(false));
+    converge(&bench).await;
+    assert_eq!(bench.condition("Degraded"), status_and_reason("True", "OtherCluster"));
+    assert!(!bench.message("Degraded").contains("delete PVC"));
+    bench.reinstall(|spec| set_shape(spec, "dc1=3"));
+    converge(&bench).await;
+    assert_eq!(bench.status()["clusterID"], cluster);
+}
+
 fn with_witness(spec: &mut Value) {
     set_shape(spec, "dc1=2,dc2=2");
     let witness = json!({"name": "w", "datacenter": "dc3", "witness": true});
