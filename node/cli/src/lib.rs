@@ -182,6 +182,12 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// Checks that a content type can be sent as a header.
+fn media_type(text: &str) -> Result<String, String> {
+    let checked = hyper::header::HeaderValue::from_str(text).map(|_| text.to_owned());
+    checked.map_err(|_| "a content type must be printable ASCII".to_owned())
+}
+
 /// Unix milliseconds by this machine's clock.
 #[allow(clippy::disallowed_methods)]
 fn now_ms() -> u64 {

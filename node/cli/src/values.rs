@@ -126,7 +126,7 @@ pub struct Put {
     #[arg(long, value_name = "DURATION", value_parser = super::duration)]
     pub ttl: Option<Duration>,
     /// Media type to store with the value
-    #[arg(long, value_name = "TYPE")]
+    #[arg(long, value_name = "TYPE", value_parser = super::media_type)]
     pub content_type: Option<String>,
 }
 

@@ -79,7 +79,7 @@ pub fn parse(
         // Deserialize into `Config` first. Untyped YAML would read `off` as a boolean and the rack
         // `1` as a number.
         let typed: Config = serde_yaml::from_str(text).map_err(|e| {
-            syntax(origin, format!("{}{}", e.without_snippet(), no_break_space_hint(text)))
+            syntax(origin, format!("{}{}", yaml_error(&e), no_break_space_hint(text)))
         })?;
         value = serde_json::to_value(typed).map_err(|e| syntax(origin, e.to_string()))?;
     }
@@ -160,6 +160,11 @@ fn with_field(value: &Value, section: &str, key: &str, raw_value: Value) -> Resu
     let section = section.as_object_mut().ok_or("a section must be a map")?;
     section.insert(key.to_string(), raw_value);
     Ok(value)
+}
+
+/// Describes a YAML error on one line, without advice for programmers.
+pub(crate) fn yaml_error(error: &serde_yaml::Error) -> String {
+    error.without_snippet().render_with_formatter(&serde_yaml::UserMessageFormatter)
 }
 
 /// Returns a hint that locates the first no-break space, common in text copied from web pages.

@@ -39,7 +39,7 @@ impl TlsConfig {
             redis: Option<TlsLevel>,
         }
         let levels: Option<Levels> = serde_yaml::from_str(text).map_err(|error| {
-            format!("{}: expected lines such as `peers: require`", error.without_snippet())
+            format!("{}: expected lines such as `peers: require`", crate::load::yaml_error(&error))
         })?;
         let Some(levels) = levels else { return Ok(self.clone()) };
         Ok(Self {

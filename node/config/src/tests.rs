@@ -44,6 +44,12 @@ fn later_sources_win() {
 }
 
 #[test]
+fn repeated_field_is_reported_without_advice_for_programmers() {
+    let error = parse_error("log: {}\nlog: {}\n");
+    assert!(error.contains("line 2") && !error.contains("Options"), "{error}");
+}
+
+#[test]
 fn empty_section_gets_defaults_and_no_break_space_is_reported() {
     assert_eq!(parse("f", "gossip:\n  # none\nlog:\n", &[], no_env()).unwrap(), Config::default());
     let error = parse_error("# a\u{a0}comment\nhttp:\n  listen:\u{a0}a:1\n");

@@ -93,7 +93,8 @@ impl AccessFile {
         }
         // Omit the source snippet, because this error is logged and a nearby line may hold a token
         // pasted by mistake.
-        serde_yaml::from_str(text).map_err(|e| format!("{}. {EXAMPLE_HINT}", e.without_snippet()))
+        serde_yaml::from_str(text)
+            .map_err(|e| format!("{}. {EXAMPLE_HINT}", crate::load::yaml_error(&e)))
     }
 
     /// Whether this file is guaranteed to allow everything that `earlier` allowed.

@@ -377,7 +377,9 @@ mod tests {
             describe(three, &named(columns("name", "euro"), None)).unwrap_err().contains("`euro`")
         );
         let cut_off = describe("a,hello, you\nb,bye\n", &named(columns("1", "2"), None));
-        assert!(cut_off.unwrap_err().contains("others end with the value"));
+        assert!(cut_off.unwrap_err().contains("3 cells, but others have 2"));
+        let cut_off = describe("1,Doe, John\n2,Smith\n", &named(columns("2", "1"), None));
+        assert!(cut_off.unwrap_err().contains("3 cells, but others have 2"));
         let colon = describe("apple:1\npear:2\n", &named(columns("1", "2"), Some(b':')));
         assert_eq!(colon.as_deref(), Ok("CSV, `:`, 2 columns, no header"));
         let tabs = "key\tvalue\napple\t1\n";

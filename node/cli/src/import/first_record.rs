@@ -55,17 +55,17 @@ pub fn check_first_record(rows: &[&[Cell]], table: &TableLayout) -> Result<(), D
     Ok(())
 }
 
-/// Fails if columns that are chosen by number would cut off the first value.
+/// Fails if columns that are chosen by number would cut off the first key or value.
 pub fn check_numbered(rows: &[&[Cell]], table: &TableLayout) -> Result<(), DetectionError> {
     let [first, rest @ ..] = rows else { return Ok(()) };
-    let ends_with_value = |cells: &&[Cell]| cells.len() == table.value_column + 1;
+    let used = table.key_column.max(table.value_column) + 1;
     if table.separator != b'\t'
-        && filled(first) > table.value_column + 1
-        && rest.iter().any(ends_with_value)
+        && filled(first) > used
+        && rest.iter().any(|cells| cells.len() == used)
     {
         return refuse(
-            format!("its first line has {} cells, but others end with the value", filled(first)),
-            "quote a value that contains the separator, or give all lines the same columns",
+            format!("its first line has {} cells, but others have {used}", filled(first)),
+            "quote a cell that contains the separator, or give all lines the same columns",
         );
     }
     Ok(())

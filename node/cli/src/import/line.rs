@@ -162,7 +162,8 @@ pub fn parse_object(text: &[u8]) -> Result<Pair, String> {
             (None, Some(text)) => ImportValue::plain(decode_base64("value", text)?),
             _ => return Err("exactly one of value and value_b64 is required".to_owned()),
         };
-        let content_type = sibling.content_type.or(value.content_type);
+        let content_type = sibling.content_type.as_deref().map(crate::media_type).transpose()?;
+        let content_type = content_type.or(value.content_type);
         Ok(ImportValue {
             content_type,
             expires_ms: sibling.expires_ms.map(|at| at.min(EXPIRES_MAX_MS)),
@@ -307,6 +308,7 @@ mod tests {
             (r#"{"key":"a","value_b64":"%"}"#, "value_b64"),
             (r#"{"key":"a","value":"b","ttl":1}"#, "ttl"),
             (r#"{"key":"","value":"b"}"#, "empty"),
+            (r#"{"key":"a","value":"b","content_type":"a/b; n=é"}"#, "ASCII"),
             (r#"{"key":"a","value":"b","bucket":""}"#, "bucket"),
             (
                 r#"{"key":"a","value":"b","bucket":"x","bucket_b64":"eA=="}"#,

@@ -166,7 +166,9 @@ impl Client {
     ) -> Result<Reply> {
         let is_invalid = |(_, value): &&(&str, String)| HeaderValue::from_str(value).is_err();
         if let Some((name, _)) = request.headers.iter().find(is_invalid) {
-            return Err(Error::other(format!("the value for {name} has a control character")));
+            return Err(Error::other(format!(
+                "the value for {name} has a control character, or is not ASCII"
+            )));
         }
         if request.target.len() > TARGET_MAX_BYTES {
             return Err(Error::other("the bucket name or key is too long"));

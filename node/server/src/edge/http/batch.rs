@@ -298,7 +298,7 @@ fn parse_ttl(ttl: Option<&str>, expires_ms: Option<u64>) -> Result<Option<Ttl>, 
 
 fn check_content_type(content_type: Option<&str>) -> Result<(), Problem> {
     let text = content_type.unwrap_or("a/b");
-    let is_printable = HeaderValue::from_str(text).is_ok() && text.is_ascii();
+    let is_printable = HeaderValue::from_str(text).is_ok();
     if !is_printable || text.is_empty() || text.len() > CONTENT_TYPE_MAX_BYTES {
         let detail =
             format!("`content_type` must be 1 to {CONTENT_TYPE_MAX_BYTES} printable bytes");
