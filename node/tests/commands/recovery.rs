@@ -343,6 +343,9 @@ fn moved_node_starts_once_the_move_is_declared() {
         serves 4
         # Only the seeds know where the node went.
         start 3; if wait ${{pid[3]}}; then exit 1; fi; grep 'already running where .* reaches it' log-3
+        # So do members that have just started, and that the old directory does not have as seeds.
+        crash 1 2; start 1 2; soon grep 'the node is up' log-1
+        seeds= start 3; if wait ${{pid[3]}}; then exit 1; fi; grep 'already running where .* reaches it' log-3
         crash 4; elsewhere 4 >log-4 2>&1 & pid[4]=$!
         serves 4; crash 4
         KVASIR_MOVED_FROM=anywhere elsewhere 5 >log-5 2>&1 &
@@ -363,7 +366,27 @@ fn recovery_is_refused_at_an_address_that_the_cluster_has_not_accepted() {
         fails 'may run on a copy' recover; grep -- '--clone NAME.* --moved-from' said
         readdress; soon says 'ring recover'; fails 'may run on a copy' recover
 
-        start 2 3; kvasir status --wait
+        # Two copies do not vouch for each other.
+        KVASIR_NODE__ADVERTISE=localhost start 2; soon kvasir get orders order/1; sleep 2
+        fails 'may run on a copy' kvasir ring recover --lost machine-3 --accept-loss --yes
+        start 3; kvasir status --wait; soon grep localhost data-1/location
         crash 2 3; readdress; soon says 'ring recover'; recover; intact"#
+    ));
+}
+
+/// Started together, neither of two directories of a node finds the other before it runs.
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn recovery_is_refused_while_a_node_runs_twice() {
+    run(&format!(
+        r#"{NODES}start 1 2 3; kvasir init --nodes 3; fill; kvasir status --wait
+        crash 3; cp -r data-3 moved; start 3; kvasir status --wait
+        kill -STOP ${{pid[3]}}
+        kvasir serve --set node.data_dir=moved --set node.machine=machine-3 --set workers.count=1 \
+          --set "node.seeds=[$seeds]" --set http.listen=127.0.0.1:$((BASE+4)) --moved-from anywhere \
+          --set peer.listen=127.0.0.1:$((BASE+104)) --set admin.listen=127.0.0.1:$((BASE+204)) >log-4 2>&1 &
+        soon grep 'the node is up' log-4; kill -CONT ${{pid[3]}}
+        is_refused() {{ kvasir ring recover --trust-volumes --dry-run &>said && return 1; grep 'runs twice, at 127' said; }}
+        soon is_refused"#
     ));
 }

@@ -13,6 +13,7 @@ use crate::gossip::message::MemberEntry;
 use crate::gossip::profile::Profile;
 use crate::gossip::state::{DuplicateClaim, Gossip};
 use crate::gossip::view::GossipEvent;
+use crate::id::NodeId;
 
 /// For how many intervals a process with an older boot number must keep sending heartbeats to count
 /// as a clone. Longer than any message delay.
@@ -22,8 +23,21 @@ const STALE_PROCESS_INTERVALS: u64 = 5;
 /// different old counters of a dead process, so the rise must exceed that spread.
 const DUPLICATE_INTERVALS: u64 = 20;
 const DUPLICATE_HEARTBEATS: u64 = 15;
+/// A clone that has been silent for this many intervals counts as stopped.
+const CLONE_SILENCE_INTERVALS: u64 = 10;
 
 impl Gossip {
+    /// Returns the other members that run twice, each with the peer addresses of both processes.
+    pub fn running_twice(&self) -> impl Iterator<Item = (NodeId, [String; 2])> {
+        let silence_ms = CLONE_SILENCE_INTERVALS * self.config.interval_ms;
+        self.members.iter().filter_map(move |member| {
+            let (heard_ms, address) = member.clone_heard.as_ref()?;
+            (self.detector_ms - heard_ms < silence_ms).then(|| {
+                (member.profile.id, [member.profile.addresses.peer.clone(), address.clone()])
+            })
+        })
+    }
+
     pub(super) fn merge_own_id(&mut self, entry: &MemberEntry) {
         let profile = &entry.profile;
         let (theirs, mine) = ((profile.boot, profile.nonce), (self.me.boot, self.me.nonce));
@@ -71,6 +85,8 @@ impl Gossip {
         match stale.filter(|stale| stale.process == process) {
             None => *stale = Some(StaleProcess { process, counter, first_ms: detector_ms }),
             Some(known) if counter > known.counter && detector_ms - known.first_ms >= wait_ms => {
+                self.members[index].clone_heard =
+                    Some((detector_ms, entry.profile.addresses.peer.clone()));
                 self.report_clone(index, &entry.profile);
             }
             Some(_) => {}

@@ -39,6 +39,8 @@ pub(super) struct Member {
     pub remembered_mark: u64,
     /// Ensures that a cloned volume is reported once per boot of the member.
     pub clone_reported: bool,
+    /// When a second process with this ID was last heard, on the detector clock, and its address.
+    pub clone_heard: Option<(u64, String)>,
     /// Ensures that a mark below the remembered one is reported once per boot of the member.
     pub rollback_reported: bool,
 }
@@ -66,6 +68,7 @@ impl Member {
             stale_process: None,
             remembered_mark: 0,
             clone_reported: false,
+            clone_heard: None,
             rollback_reported: false,
         }
     }

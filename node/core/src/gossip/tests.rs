@@ -205,6 +205,14 @@ fn cloned_volume_is_reported() {
         net.events.iter().any(|event| saw_own_id_at(20)(&event)),
         "the older process was notified"
     );
+    let running_twice = |net: &mut Network| {
+        let named = |at| Vec::from_iter(net.gossip(at).running_twice().map(|(id, _)| id));
+        BTreeSet::from_iter([0, 1, 3].map(named).concat())
+    };
+    assert_eq!(running_twice(&mut net), [node(2)].into());
+    net.kill(20);
+    net.run(12);
+    assert_eq!(running_twice(&mut net), [].into());
 }
 
 #[test]

@@ -88,7 +88,7 @@ impl Relocation {
 
 impl fmt::Display for Relocation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "this node last ran at {}, and is now at {}", self.last, self.here)
+        write!(f, "last ran at {}, and is now at {}", self.last, self.here)
     }
 }
 
@@ -96,12 +96,12 @@ impl fmt::Display for Relocation {
 #[derive(Debug, thiserror::Error)]
 pub enum PossibleCopy {
     #[error(
-        "this node is already running {0}, so this data directory is a copy. Nothing was changed. \
+        "this node is already running {0}, so this data directory is a copy. No data was changed. \
          try: {CLONE_STEP}; to move the node here, stop it there first"
     )]
     OriginalRuns(String),
     #[error(
-        "{0}. If its data directory is a copy, it would take the place of the original. Nothing was \
+        "this node {0}. If its data directory is a copy, it would take the place of the original. Nothing was \
          changed. try: {remedy}",
         remedy = .0.remedy()
     )]

@@ -16,7 +16,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
 use super::control::Control;
-use super::identity::LOCATION_FILE;
 use super::publish::publish;
 use super::{ballots, discard};
 use crate::planted::{Bug, is_planted};
@@ -95,7 +94,6 @@ pub(super) async fn run(control: Rc<Control>) {
         let readiness = control.acceptor.lock().await.readiness();
         if readiness == Readiness::Ready && !control.confirmed.replace(true) {
             publish(&control);
-            store_location(&control).await;
         }
         // The wait begins with membership, or a new member would be ready yet unable to vote.
         let is_checked = match readiness {
@@ -120,14 +118,6 @@ pub(super) async fn run(control: Rc<Control>) {
             // until its mark is confirmed.
             control.views.wait_for_epoch(epoch + 1, next_round).await;
         }
-    }
-}
-
-/// Records a new location, where the cluster has now accepted the node.
-async fn store_location(control: &Control) {
-    let Some(relocation) = control.relocation.take() else { return };
-    if let Err(error) = control.files.replace(LOCATION_FILE, relocation.here.encode()).await {
-        tracing::warn!(%error, "cannot record where this volume runs");
     }
 }
 

@@ -7,8 +7,8 @@ use bytes::Bytes;
 use super::control::Control;
 use super::handle::{ControlInbox, ControlRequest};
 use super::{
-    ballots, buckets, cleanup, clear, driver, feature_level, generations, gossip, publish,
-    rebuilds, rollback_marks, seeds, serving_status, survivor, time,
+    ballots, buckets, cleanup, clear, driver, feature_level, generations, gossip, new_location,
+    publish, rebuilds, rollback_marks, seeds, serving_status, survivor, time,
 };
 use crate::peer::{Refusal, Reply, Request};
 
@@ -21,6 +21,7 @@ pub async fn run(control: Rc<Control>, mut inbox: ControlInbox) {
     tokio::task::spawn_local(time::run(control.clone()));
     tokio::task::spawn_local(time::store_fences(control.clone()));
     tokio::task::spawn_local(rollback_marks::run(control.clone()));
+    tokio::task::spawn_local(new_location::run(control.clone()));
     tokio::task::spawn_local(buckets::run(control.clone(), inbox.changes));
     tokio::task::spawn_local(generations::run(control.clone()));
     tokio::task::spawn_local(driver::run(control.clone()));

@@ -92,7 +92,8 @@ fn update_gossip(control: &Control, stored: &Addresses) {
     gossip.set_seeds(seeds);
 }
 
-fn load_peers(files: &SmallFiles) -> Addresses {
+/// Blocks, so call it only at startup.
+pub fn load_peers(files: &SmallFiles) -> Addresses {
     let loaded = match files.load(PEERS_FILE) {
         Ok(None) => return Addresses::new(),
         Ok(Some(bytes)) => postcard::from_bytes(&bytes).map_err(|error| error.to_string()),

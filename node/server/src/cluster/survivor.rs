@@ -1,7 +1,7 @@
 //! A survivor's side of `kvasir ring recover` (`kvasir_core::consensus::era`), and the calls that
-//! reach it.
+//! reach it. They also carry the questions with which a node rules out that it runs on a copy.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -29,6 +29,10 @@ pub(super) enum SurvivorRequest {
     Report(BTreeSet<NodeId>),
     /// Returns whether the vote is stored.
     Vote(StandingId, EraVote),
+    /// Returns whether this node responds at its current or its stored address.
+    Reaches(NodeId),
+    /// Returns whether the receiver runs where its cluster has accepted it.
+    IsAtHome,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -43,6 +47,12 @@ pub(super) struct SurvivorReport {
     /// The highest rollback mark that the node knows, of any node.
     pub mark: u64,
     pub generation: u64,
+    /// Why the node may run on a copy, and the remedy.
+    #[serde(default)]
+    pub relocation: Option<(String, String)>,
+    /// The members that the node hears at two addresses.
+    #[serde(default)]
+    pub running_twice: BTreeMap<NodeId, [String; 2]>,
 }
 
 /// Returns the response of a node, which may be this one.
@@ -65,13 +75,11 @@ pub(super) async fn call<T: DeserializeOwned>(
 
 /// Whether the member at `address` gets a response from `node`.
 pub async fn reaches(peers: &Peers, address: &str, node: NodeId, deadline: Instant) -> bool {
-    let request =
-        Request::Recover(json!(SurvivorRequest::Report([node].into())).to_string().into());
+    let request = Request::Recover(json!(SurvivorRequest::Reaches(node)).to_string().into());
     let Ok(Reply::Message(body)) = peers.call(None, address, None, request, deadline).await else {
         return false;
     };
-    serde_json::from_slice(&body)
-        .is_ok_and(|report: SurvivorReport| report.responding.contains(&node))
+    serde_json::from_slice(&body).unwrap_or(false)
 }
 
 pub(super) async fn handle_request(control: &Control, body: &[u8]) -> Reply {
@@ -88,7 +96,20 @@ async fn handle(control: &Control, request: SurvivorRequest) -> Value {
             let mut acceptor = control.acceptor.lock().await;
             json!(acceptor.vote_for_era(seen, vote) && ballots::persist(control, &acceptor).await)
         }
+        SurvivorRequest::Reaches(node) => json!(probe_now(control, node).await),
+        SurvivorRequest::IsAtHome => json!(control.relocation.borrow().is_none()),
     }
+}
+
+/// Does not wait for gossip to find the node, since the requester waits only briefly.
+async fn probe_now(control: &Control, node: NodeId) -> bool {
+    let deadline = Instant::now() + PROBE_TIMEOUT;
+    let current = control.gossip.borrow().peer_address(node).map(str::to_owned);
+    let Some(address) = current.or_else(|| control.stored_addresses.borrow().get(&node).cloned())
+    else {
+        return false;
+    };
+    feature_level::ask_address(&control.peers, (Some(node), &address), deadline).await.is_some()
 }
 
 async fn report(control: &Control, probed: BTreeSet<NodeId>) -> SurvivorReport {
@@ -123,5 +144,7 @@ async fn report(control: &Control, probed: BTreeSet<NodeId>) -> SurvivorReport {
             .chain(members.iter().map(|member| member.remembered_mark))
             .fold(state.mark, u64::max),
         generation: control.replica.generation().current(),
+        relocation: control.relocation.borrow().as_ref().map(|to| (to.to_string(), to.remedy())),
+        running_twice: control.gossip.borrow().running_twice().collect(),
     }
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, timeout_at};
 use super::node::{self, StartError};
 use crate::cluster::installation::{self, Installation};
 use crate::cluster::location::{self, PossibleCopy, Relocation, VolumeLocation};
-use crate::cluster::{feature_level, identity, survivor};
+use crate::cluster::{feature_level, identity, seeds, survivor};
 use crate::config::{Config, INSTALLATION_VARIABLE};
 use crate::edge::bounds;
 use crate::peer::{Hello, LocalHello, Peers};
@@ -22,8 +22,9 @@ use crate::world::World;
 
 /// An original that has not responded by then counts as stopped.
 const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Every restart may wait this long, since a seed takes as long to give up on a stopped node.
-const SEED_TIMEOUT: Duration = Duration::from_millis(500);
+/// Every restart may wait this long, since a witness takes as long to give up on a stopped node.
+const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
+const STORED_WITNESSES_MAX: usize = 5;
 /// The value of `--moved-from` that matches every address.
 const ANYWHERE: &str = "anywhere";
 
@@ -62,13 +63,14 @@ pub(super) async fn check(
         installation::enter(&files, &installation)?;
     }
     if let Some((change, member)) = change.zip(membership(&files)) {
-        let seeds = if is_managed { &[] } else { &config.node.seeds[..] };
-        check_original(config, world, &member, (&change.last.address, seeds)).await?;
+        let witnesses =
+            if is_managed { Vec::new() } else { witnesses(config, &files, member.node) };
+        check_original(config, world, &member, (&change.last.address, &witnesses)).await?;
         let moved_from = origin.moved_from.as_deref();
         let is_explained = is_managed
             || change.is_new_clone()
             || moved_from.is_some_and(|from| from == change.last.address || from == ANYWHERE)
-            || (member.is_alone && seeds.is_empty());
+            || (member.is_alone && config.node.seeds.is_empty());
         if !is_explained && change.is_far() {
             return Err(PossibleCopy::Elsewhere(change.into()).into());
         }
@@ -80,6 +82,13 @@ pub(super) async fn check(
         location::store(&files, &here).map_err(identity::IdentityError::from)?;
     }
     Ok(None)
+}
+
+/// Returns the seeds and some stored addresses of other members. They know where a node has moved.
+fn witnesses(config: &Config, files: &SmallFiles, me: NodeId) -> Vec<String> {
+    let stored = seeds::load_peers(files).into_iter().filter(|(node, _)| *node != me);
+    let others = stored.map(|(_, address)| address).filter(|at| !config.node.seeds.contains(at));
+    config.node.seeds.iter().cloned().chain(others.take(STORED_WITNESSES_MAX)).collect()
 }
 
 struct Membership {
@@ -111,13 +120,13 @@ fn current_location(
     })
 }
 
-/// Fails if the node responds at its last address, or to one of the seeds. This process does not
+/// Fails if the node responds at its last address, or to one of the witnesses. This process does not
 /// listen yet and holds the directory's lock, so any response comes from another directory.
 async fn check_original(
     config: &Config,
     world: &World,
     member: &Membership,
-    (address, seeds): (&str, &[String]),
+    (address, witnesses): (&str, &[String]),
 ) -> Result<(), PossibleCopy> {
     // Under a random ID, so that the cluster does not see a duplicate process.
     let requester = NodeId::from_random(&mut SmallRng::seed_from_u64(!world.seed));
@@ -125,19 +134,21 @@ async fn check_original(
     let peers =
         Peers::new(world.net.clone(), me, bounds::pool(config), Default::default(), world.seed);
     let (node, start) = (member.node, Instant::now());
-    let ask_seed = async |seed: &String| {
-        let deadline = start + SEED_TIMEOUT;
-        let addresses = timeout_at(deadline, world.net.resolve(seed)).await.ok()?;
+    let ask_witness = async |witness: &String| {
+        let deadline = start + WITNESS_TIMEOUT;
+        let addresses = timeout_at(deadline, world.net.resolve(witness)).await.ok()?;
         let asked = addresses.iter().map(|at| survivor::reaches(&peers, at, node, deadline));
-        join_all(asked).await.contains(&true).then(|| seed.clone())
+        join_all(asked).await.contains(&true).then(|| witness.clone())
     };
     let direct =
         feature_level::ask_address(&peers, (Some(node), address), start + ORIGINAL_TIMEOUT);
-    let (response, witnesses) = join(direct, join_all(seeds.iter().map(ask_seed))).await;
+    let (response, reached) = join(direct, join_all(witnesses.iter().map(ask_witness))).await;
     peers.close();
-    match (response, witnesses.into_iter().flatten().next()) {
+    match (response, reached.into_iter().flatten().next()) {
         (Some(_), _) => Err(PossibleCopy::OriginalRuns(format!("at {address}"))),
-        (None, Some(seed)) => Err(PossibleCopy::OriginalRuns(format!("where {seed} reaches it"))),
+        (None, Some(witness)) => {
+            Err(PossibleCopy::OriginalRuns(format!("where {witness} reaches it")))
+        }
         (None, None) => Ok(()),
     }
 }

@@ -51,16 +51,10 @@ impl Changes {
                 Problem::new(code::FEATURE_LEVEL_TOO_LOW, "a recovery needs feature level 9");
             return Err(Box::new(refusal.hint(FINISH_UPGRADE)));
         }
-        // The recovery of a copy would give up the members of its original.
-        if let Some(relocation) = &*self.0.relocation.borrow() {
-            let detail = format!(
-                "{relocation}. Its cluster has not accepted it there, so it may run on a copy"
-            );
-            return refuse("may_be_a_copy", detail, &relocation.remedy());
-        }
         self.check_not_refused(&*self.newest()?, |node| request.lost.contains(&node))?;
         for _ in 0..ATTEMPTS_MAX {
             let (base, reports) = self.ask_survivors(&request.lost).await?;
+            check_not_copies(&reports)?;
             let Some(casualties) = find_casualties(request, &base, &reports)? else {
                 return Ok(RecoveryPlan::unneeded(&base.document));
             };
@@ -178,6 +172,25 @@ impl Changes {
         let mut replies = ballots::exchange(&self.0, send);
         while replies.recv().await.is_some() {}
     }
+}
+
+/// The recovery of a copy would give up its original, or the writes that only the original has.
+fn check_not_copies(reports: &Reports) -> ApiResult<()> {
+    if let Some((node, [one, other])) = reports.values().flat_map(|to| &to.running_twice).next() {
+        let detail = format!("{} runs twice, at {one} and at {other}", nodes([node]));
+        let hint = "stop the process on the copy or on the older directory, and restart the other";
+        return refuse("runs_twice", detail, hint);
+    }
+    for (node, report) in reports {
+        if let Some((relocation, remedy)) = &report.relocation {
+            let detail = format!(
+                "{} {relocation}. Its cluster has not accepted it there, so it may run on a copy",
+                nodes([node])
+            );
+            return refuse("may_be_a_copy", detail, remedy);
+        }
+    }
+    Ok(())
 }
 
 /// Returns `None` if there is nothing to recover from, as when the request is repeated.
