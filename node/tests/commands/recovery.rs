@@ -366,7 +366,7 @@ fn recovery_is_refused_at_an_address_that_the_cluster_has_not_accepted() {
         fails 'may run on a copy' recover; grep -- '--clone NAME.* --moved-from' said
         readdress; soon says 'ring recover'; fails 'may run on a copy' recover
 
-        # Two copies do not vouch for each other.
+        # Two copies do not confirm each other.
         KVASIR_NODE__ADVERTISE=localhost start 2; soon kvasir get orders order/1; sleep 2
         fails 'may run on a copy' kvasir ring recover --lost machine-3 --accept-loss --yes
         start 3; kvasir status --wait; soon grep localhost data-1/location
