@@ -6,6 +6,8 @@
 //! leaves first, and hands its data to the others or to a spare pod. The pod then joins again on a
 //! new volume.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::jiff::SignedDuration;
 use kvasir_admin_api::NodeStatus as Member;
 use kvasir_core::id::NodeId;
@@ -47,12 +49,15 @@ pub fn members<'a>(
     pods(snapshot).filter(|pod| !displacement::holds_no_member(snapshot, view, pod))
 }
 
-/// Whether the others are sure to have every write of the member in this pod.
+/// Whether the others are sure to have every write of the member in this pod, as of the last status.
 fn can_be_rebuilt(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
-    let factors = recorded_factors(&snapshot.cluster);
+    allows_rebuild(&recorded_factors(&snapshot.cluster), snapshot.member_rows().count(), pod)
+}
+
+fn allows_rebuild(factors: &BTreeMap<String, u32>, members: usize, pod: &ObservedPod) -> bool {
     match factors.get(&pod.datacenter) {
         Some(own) => *own > 1 && factors.values().sum::<u32>() >= REBUILD_MIN,
-        None => snapshot.member_rows().count() >= REBUILD_MIN as usize,
+        None => members >= REBUILD_MIN as usize,
     }
 }
 
@@ -95,7 +100,10 @@ pub fn step(
         view.has_spread() && displacement::holds_no_member(snapshot, view, pod) && !keeps_copies
     };
     let is_dispensable = |pod: &&ObservedPod| {
-        can_be_rebuilt(snapshot, pod)
+        // The status lags behind a recovery, which lowers the factors at once.
+        let members = view.members().count();
+        view.cluster().is_some_and(|ring| allows_rebuild(&ring.replication, members, pod))
+            && can_be_rebuilt(snapshot, pod)
             && match view.node_id_of(pod) {
                 Some(_) => stopping::obstacle_among_members(snapshot, view, Some(pod)).is_none(),
                 None => has_stayed_down(snapshot, pod) && is_the_only_one_down(snapshot, view, pod),

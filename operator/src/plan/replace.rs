@@ -154,8 +154,15 @@ pub fn unmounted_volume_blocker(snapshot: &Snapshot, view: &ClusterView) -> Opti
 pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Option<Operation> {
     let is_discovered =
         |id: NodeId| view.newest().is_some_and(|s| s.nodes.iter().any(|row| row.id == id));
+    // The nodes count machines by the ring, so a member that has left this one is relocated first.
+    let is_listed_for_another = |machine: &str| {
+        let listed = view.members().filter(|row| row.machine == machine);
+        let mut pods = listed.filter_map(|row| view.pod_of(row.id));
+        pods.any(|pod| !pod.deleting && pod.kube_node != machine)
+    };
     let lost = lost_members(snapshot, view).into_iter().find(|lost| {
         is_discovered(lost.successor)
+            && !is_listed_for_another(&lost.pod.kube_node)
             && displacement::displaced_by(snapshot, view, lost.pod).is_none()
     })?;
     let replaces = lost.member.id.to_string();

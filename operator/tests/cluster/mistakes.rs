@@ -202,6 +202,39 @@ async fn survivor_on_a_deleted_claim_gets_its_copies_back_also_before_hibernatio
 }
 
 #[tokio::test]
+async fn survivor_keeps_its_deleted_claim_while_the_new_pods_do_not_start() {
+    let bench = formed("dc1=3").await;
+    let (survivor, before) = (bench.world.nodes().id_in("demo-dc1-2"), claim_uids(&bench));
+    bench.delete_claim("demo-dc1-2");
+    crash(&bench, &["demo-dc1-0", "demo-dc1-1"]);
+    ["demo-dc1-0", "demo-dc1-1"].iter().for_each(|pod| bench.lose_volume(pod));
+    converge(&bench).await;
+    let printed = ["Degraded", "Available"].map(|kind| bench.printed_annotation(kind));
+    bench.annotate(&printed.into_iter().flatten().next().expect("a command"));
+    converge(&bench).await;
+    assert_eq!(bench.world.nodes().id_in("demo-dc1-2"), survivor);
+    assert_eq!(document(&bench).members.len(), 1);
+    crash(&bench, &[]);
+    assert_reaches(&bench, "dc1=3").await;
+    assert!(claim_uids(&bench).iter().all(|uid| !before.contains(uid)));
+}
+
+#[tokio::test]
+async fn members_restored_on_other_machines_are_relocated_before_a_lost_one_is_replaced() {
+    let bench = TestBench::on_local_disks(3, |_| {}).await;
+    bench.edit(|spec| spec["hibernated"] = json!(true));
+    converge(&bench).await;
+    let claims = claim_uids(&bench);
+    for other in &claims[..2] {
+        bench.world.nodes().swap_volumes(other.as_str().unwrap(), claims[2].as_str().unwrap());
+    }
+    bench.delete("persistentvolumeclaims", "data-demo-default-2");
+    bench.reinstall(|_| {});
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+}
+
+#[tokio::test]
 async fn volumes_restored_under_a_new_empty_cluster_are_not_advised_away() {
     let bench = formed("dc1=3").await;
     let (restored, cluster) = (claim_uids(&bench), bench.status()["clusterID"].clone());
