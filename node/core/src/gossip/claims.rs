@@ -31,10 +31,9 @@ impl Gossip {
     pub fn running_twice(&self) -> impl Iterator<Item = (NodeId, [String; 2])> {
         let silence_ms = CLONE_SILENCE_INTERVALS * self.config.interval_ms;
         self.members.iter().filter_map(move |member| {
-            let (heard_ms, address) = member.clone_heard.as_ref()?;
-            (self.detector_ms - heard_ms < silence_ms).then(|| {
-                (member.profile.id, [member.profile.addresses.peer.clone(), address.clone()])
-            })
+            let (heard_ms, addresses) = member.clone_heard.as_ref()?;
+            (self.detector_ms - heard_ms < silence_ms)
+                .then(|| (member.profile.id, addresses.clone()))
         })
     }
 
@@ -81,12 +80,16 @@ impl Gossip {
             (self.detector_ms, STALE_PROCESS_INTERVALS * self.config.interval_ms);
         let process = (entry.profile.boot, entry.profile.nonce);
         let counter = entry.heartbeat.counter;
-        let stale = &mut self.members[index].stale_process;
+        let member = &mut self.members[index];
+        // One message suffices here: a late one only delays a recovery.
+        let addresses = [&member.profile, &entry.profile].map(|it| it.addresses.peer.clone());
+        if addresses[0] != addresses[1] {
+            member.clone_heard = Some((detector_ms, addresses));
+        }
+        let stale = &mut member.stale_process;
         match stale.filter(|stale| stale.process == process) {
             None => *stale = Some(StaleProcess { process, counter, first_ms: detector_ms }),
             Some(known) if counter > known.counter && detector_ms - known.first_ms >= wait_ms => {
-                self.members[index].clone_heard =
-                    Some((detector_ms, entry.profile.addresses.peer.clone()));
                 self.report_clone(index, &entry.profile);
             }
             Some(_) => {}

@@ -39,8 +39,9 @@ pub(super) struct Member {
     pub remembered_mark: u64,
     /// Ensures that a cloned volume is reported once per boot of the member.
     pub clone_reported: bool,
-    /// When a second process with this ID was last heard, on the detector clock, and its address.
-    pub clone_heard: Option<(u64, String)>,
+    /// When a second process with this ID was last heard, on the detector clock, and the peer
+    /// addresses of both.
+    pub clone_heard: Option<(u64, [String; 2])>,
     /// Ensures that a mark below the remembered one is reported once per boot of the member.
     pub rollback_reported: bool,
 }

@@ -400,6 +400,7 @@ impl Gossip {
         (member.status, member.since_ms, member.retired_tags) =
             (old.status, old.since_ms, old.retired_tags);
         member.clone_reported = old.clone_reported && !restarted;
+        member.clone_heard = old.clone_heard;
         if restarted {
             self.emit(GossipEvent::Restarted { id, boot });
         }

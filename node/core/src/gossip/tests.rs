@@ -199,16 +199,18 @@ fn cloned_volume_is_reported() {
     net.start(2, &[0]);
     net.run(10);
     net.start_clone(20, 2, 1);
-    net.run(30);
+    let running_twice = |net: &mut Network| {
+        let named = |at| Vec::from_iter(net.gossip(at).running_twice().map(|(id, _)| id));
+        BTreeSet::from_iter([0, 1, 3].map(named).concat())
+    };
+    net.run(2);
+    assert_eq!(running_twice(&mut net), [node(2)].into());
+    net.run(28);
     assert!(!cloned(&net, 2).is_empty(), "others noticed");
     assert!(
         net.events.iter().any(|event| saw_own_id_at(20)(&event)),
         "the older process was notified"
     );
-    let running_twice = |net: &mut Network| {
-        let named = |at| Vec::from_iter(net.gossip(at).running_twice().map(|(id, _)| id));
-        BTreeSet::from_iter([0, 1, 3].map(named).concat())
-    };
     assert_eq!(running_twice(&mut net), [node(2)].into());
     net.kill(20);
     net.run(12);

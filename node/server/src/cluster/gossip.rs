@@ -106,8 +106,8 @@ fn log_event(event: &GossipEvent) {
             tracing::warn!(%cluster, address, "received gossip from a node of another cluster");
         }
         GossipEvent::Cloned { id, listed, other } => {
-            tracing::error!(%id, ?listed, ?other, "two processes use the same node id: a volume was cloned. Stop one of them and \
-                 start it with an empty data directory");
+            tracing::error!(%id, ?listed, ?other, "two processes use the same node id: a volume was cloned. Stop the one on the \
+                 copy or on the older directory, and restart the other");
         }
         GossipEvent::OwnIdInUse { boot, address } => {
             tracing::error!(
@@ -122,8 +122,8 @@ fn log_event(event: &GossipEvent) {
                 boot,
                 address,
                 "not serving data: the cluster uses another process that runs on a clone of this \
-                 volume. Stop that process and restart this node, or start this node with an \
-                 empty data directory"
+                 volume. Stop the one on the copy or on the older directory, and restart the \
+                 other"
             );
         }
         GossipEvent::MarkBehind { id, heard, remembered } => {

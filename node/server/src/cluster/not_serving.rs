@@ -21,8 +21,8 @@ pub enum NotServingReason {
     /// The cluster uses another process that runs on a clone of this volume. Lasts until restart.
     #[error(
         "the cluster uses another process at {address}, which runs on a clone of this volume \
-         (boot {boot}). try: stop that process and restart this node, or start this node with an \
-         empty data directory"
+         (boot {boot}). try: stop the process on the copy or on the older directory, and restart \
+         the other"
     )]
     DuplicateProcess {
         /// The other process's boot number.
@@ -37,8 +37,8 @@ pub enum NotServingReason {
     /// the volume's cluster, or after a restart with other seeds.
     #[error(
         "the volume belongs to cluster {own}, but the seed {seed} belongs to cluster {other}. \
-         try: use seeds of the volume's cluster, or an empty data directory to join the other \
-         cluster"
+         try: use seeds of the volume's cluster, or, if you do not need this volume's data, an \
+         empty data directory to join the other cluster"
     )]
     OtherCluster {
         /// The volume's cluster.
