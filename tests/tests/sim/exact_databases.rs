@@ -104,13 +104,15 @@ fn race_with_increment(
         let db = cluster(4, 3, planted).await;
         db.network_faults.set(NetworkConditions { delay_ms: 5, ..Default::default() });
         let mut outcomes = BTreeSet::new();
-        for round in 0..60 {
+        for round in 0..300 {
+            // The two can overlap only if they are sent within a few round trips of each other.
+            let offset = round / 3 % 30;
             let send = async |host: usize, command: &str, delay_ms: usize| {
                 tokio::time::sleep(Duration::from_millis(delay_ms as u64)).await;
                 db.command(host % 3, &command.replace('#', &format!("key{round}"))).await
             };
             send(0, create, 0).await;
-            let (reply, _) = tokio::join!(biased; send(round, increment, 60 - round), send(round + 1, rival, round));
+            let (reply, _) = tokio::join!(biased; send(round, increment, 30 - offset), send(round + 1, rival, offset));
             outcomes.insert((reply, send(2, read, 0).await));
         }
         outcomes
@@ -126,7 +128,8 @@ fn pairs<const N: usize>(all: [(&str, &str); N]) -> BTreeSet<(String, String)> {
 fn increment_comes_before_or_after_a_concurrent_set() {
     let race = |planted| race_with_increment(planted, ["SET # 5", "INCR #", "GET #"], "SET # 100");
     assert_eq!(race(Planted::default()), pairs([("6", "100"), ("101", "101")]));
-    assert!(race(Planted::bug(Bug::MergeUnderLease)).is_superset(&pairs([("6", "101")])));
+    let merged = race(Planted::bug(Bug::MergeUnderLease));
+    assert!(merged.is_superset(&pairs([("6", "101")])), "{merged:?}");
 }
 
 #[test]
