@@ -87,6 +87,20 @@ uuid_name!(
     "cluster id"
 );
 
+impl ClusterId {
+    /// Returns the ID of a clone. It keeps the second half, which shortened IDs do not show.
+    pub fn for_clone(self, first_half: [u8; 8]) -> Self {
+        let mut bytes = *self.as_bytes();
+        bytes[..8].copy_from_slice(&first_half);
+        Self::from_bytes(bytes)
+    }
+
+    /// Whether one cluster is a clone of the other, or both are clones of a third.
+    pub fn is_related_by_cloning(self, other: Self) -> bool {
+        self != other && self.as_bytes()[8..] == other.as_bytes()[8..]
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

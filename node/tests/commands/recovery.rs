@@ -278,7 +278,7 @@ fn copy_of_a_cluster_leaves_its_original_alone() {
         for n in 1 2 3; do
           crash $n; cp -r data-$n copy-$n; start $n; kvasir status --wait
         done
-        original=$(cluster)
+        original=$(cluster); kvasir backup create backups
         copy() {
           exec kvasir serve --set node.data_dir=copy-$1 --set node.machine=machine-$1 --set workers.count=1 \
             --set "node.seeds=[$2]" --set http.listen=127.0.0.1:$((BASE+3+$1)) \
@@ -313,6 +313,7 @@ fn copy_of_a_cluster_leaves_its_original_alone() {
           STEP1
           kvasir status --wait; intact; [ "$(cluster)" != "$original" ]
           kvasir put orders only-in-the-copy 1
+          fails 'is a clone' kvasir backup create backups; kvasir backup create backups-of-the-copy
         )
         # A clone at its address is not mistaken for the node.
         crash 11 1; copy 1 "$own" --clone drill --set peer.listen=127.0.0.1:$((BASE+101)) >log-11 2>&1 & pid[11]=$!
@@ -321,7 +322,7 @@ fn copy_of_a_cluster_leaves_its_original_alone() {
         grep 'Address already in use' refusal
         crash 11; start 1; copy 1 "$own" --clone drill >log-11 2>&1 &
         kvasir status --wait --admin 127.0.0.1:$((BASE+205))
-        kvasir status --wait; intact; [ "$(cluster)" = "$original" ]
+        kvasir status --wait; intact; [ "$(cluster)" = "$original" ]; kvasir backup create backups
         [ -z "$(grep -h 'cloned\|clone of' log-1 log-2 log-3)" ]"#,
     );
 }

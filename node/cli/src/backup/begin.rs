@@ -10,7 +10,7 @@
 
 use std::collections::BTreeMap;
 
-use kvasir_admin_api::BucketList;
+use kvasir_admin_api::{BucketList, ClusterIdentity};
 use kvasir_core::date::rfc3339;
 
 use super::catalog::{self, Catalog};
@@ -53,6 +53,26 @@ impl PriorWork {
             }
         }
         Ok(())
+    }
+}
+
+/// Keeps a clone's backups apart from its original's, since a restore takes the newest.
+pub async fn refuse_beside_original(
+    cluster: &ClusterIdentity,
+    destination: &Destination,
+) -> Result<(), Failure> {
+    let backups = Catalog::load(destination, BACKUPS).await?.valid;
+    let mut sources = backups.iter().filter_map(|backup| backup.manifest.cluster.as_ref());
+    let is_established = sources.clone().any(|source| source == cluster);
+    match sources.find(|source| source.id.is_related_by_cloning(cluster.id)) {
+        Some(other) if !is_established => Err(Failure::error(
+            format!(
+                "no backup was made: this destination has backups of {other}, and one of that \
+                 cluster and {cluster} is a clone. A restore could take the wrong one"
+            ),
+            "give this cluster a destination of its own, such as another directory or prefix",
+        )),
+        _ => Ok(()),
     }
 }
 

@@ -17,7 +17,7 @@ use kvasir_admin_api::BucketList;
 use kvasir_core::date::rfc3339;
 use tokio::time::{Instant, MissedTickBehavior};
 
-use super::begin::{PriorWork, begin, new_manifest, start_time};
+use super::begin::{PriorWork, begin, new_manifest, refuse_beside_original, start_time};
 use super::catalog::Catalog;
 use super::data_file::{DataFileWriter, fetch};
 use super::destination::Destination;
@@ -78,6 +78,7 @@ pub async fn write(
     let mut stop = std::pin::pin!(stop);
     let cluster = interruptible(&mut stop, fetch_cluster_state(client)).await?;
     refuse_during_restore(&cluster, &arguments.buckets)?;
+    interruptible(&mut stop, refuse_beside_original(&cluster.cluster, destination)).await?;
     let started_ms = interruptible(&mut stop, start_time((client, destination), report)).await?;
     let mut manifest = new_manifest(arguments, cluster, started_ms);
     let outcome =

@@ -67,7 +67,7 @@ pub fn enter(files: &SmallFiles, installation: &Installation) -> Result<(), Iden
 
 fn derived_id(original: ClusterId, name: &str) -> ClusterId {
     let hash = Sha256::new().chain_update(original.as_bytes()).chain_update(name).finalize();
-    ClusterId::from_bytes(std::array::from_fn(|at| hash[at]))
+    original.for_clone(std::array::from_fn(|at| hash[at]))
 }
 
 fn as_copy(mut state: AcceptorState, cluster_id: ClusterId) -> AcceptorState {

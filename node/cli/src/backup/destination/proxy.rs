@@ -13,8 +13,9 @@ use kvasir_client::{Dial, Stream, Tcp, TlsHandshakeError, Wire};
 use tokio::net::TcpStream;
 
 use super::settings::Environment;
+use crate::failure::Failure;
 
-pub fn matcher(environment: &Environment) -> Matcher {
+pub fn matcher(environment: &Environment) -> Result<Matcher, Failure> {
     let value = |name: &str| {
         environment.first(&[name, &name.to_uppercase()]).unwrap_or_default().to_owned()
     };
@@ -22,7 +23,10 @@ pub fn matcher(environment: &Environment) -> Matcher {
         .all(value("all_proxy"))
         .http(value("http_proxy"))
         .https(value("https_proxy"));
-    proxies.no(value("no_proxy")).build_lossy()
+    proxies.no(value("no_proxy")).build_strict().map_err(|invalid| {
+        let hint = "correct or unset HTTPS_PROXY, HTTP_PROXY or ALL_PROXY, as in http://proxy:3128";
+        Failure::usage(invalid.to_string(), hint)
+    })
 }
 
 /// Returns a URL's `host:port`.

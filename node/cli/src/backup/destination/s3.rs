@@ -39,7 +39,7 @@ impl S3Storage {
         timeout: Duration,
     ) -> Result<Self, Failure> {
         let Settings { builder, default_checksum, ca_bundle } = Settings::load(environment)?;
-        let connector = Connector::new(ca_bundle, proxy::matcher(environment), timeout)?;
+        let connector = Connector::new(ca_bundle, proxy::matcher(environment)?, timeout)?;
         let backoff =
             BackoffConfig { max_backoff: Duration::from_secs(2), ..BackoffConfig::default() };
         let retry = RetryConfig { backoff, max_retries: usize::MAX, retry_timeout: timeout };
@@ -206,7 +206,7 @@ pub fn open_fake(endpoint: &str, timeout: Duration, attempt: Duration) -> S3Stor
         .with_endpoint(endpoint)
         .with_allow_http(true)
         .with_http_connector(
-            Connector::new(None, proxy::matcher(&Environment::new::<&str>([])), attempt)
+            Connector::new(None, proxy::matcher(&Environment::new::<&str>([])).unwrap(), attempt)
                 .unwrap()
                 .with_timeout(attempt),
         )
@@ -416,6 +416,13 @@ mod tests {
         let storage = S3Storage::open_with_env(&environment, "b", "", TIMEOUT).await.unwrap();
         storage.list("x").await.unwrap_err();
         assert_eq!([platform, proxy].map(|fake| *fake.requests.lock().unwrap()), [1, 0]);
+    }
+
+    #[tokio::test]
+    async fn mistyped_proxy_is_refused_and_not_bypassed() {
+        let env = [("HTTPS_PROXY", "htp://proxy:3128")];
+        let opened = open_with_timeout("https://localhost:1", ("b", ""), &env, TIMEOUT).await;
+        assert!(opened.is_err_and(|failure| failure.hint.contains("unset HTTPS_PROXY")));
     }
 
     #[tokio::test]
