@@ -73,6 +73,14 @@ pub fn add_spare(snapshot: &Snapshot, racks: &mut [RackPlan]) {
     }
 }
 
+/// Starts the pods that a handover needs, also while removed racks keep the total above the spec's.
+pub fn grow_rack(snapshot: &Snapshot, racks: &mut [RackPlan]) {
+    let Some(pod) = recorded(snapshot).find(|pod| !can_be_rebuilt(snapshot, pod)) else { return };
+    for plan in racks.iter_mut().filter(|plan| plan.rack.name == pod.rack) {
+        plan.nodes = plan.nodes.max(plan.wanted);
+    }
+}
+
 /// Returns the pod whose member is to hand over its data next.
 pub fn next_to_leave<'a>(snapshot: &'a Snapshot, view: &ClusterView) -> Option<&'a ObservedPod> {
     let pod = pods(snapshot).find(|pod| view.has_member(pod) && !can_be_rebuilt(snapshot, pod))?;

@@ -38,10 +38,10 @@ pub fn due(
         return moves::adopt_or_start(view, join).map(Some);
     }
     if let Some(pod) = doomed::next_to_leave(snapshot, view) {
-        // More copies, as after a recovery, protect the data sooner than a handover.
-        let more_copies = shape::pending(snapshot, view).and(shape::due(snapshot, view).ok());
+        // More copies protect the data sooner than a handover, and a removed site needs none.
+        let change = shape::pending(snapshot, view).and(shape::due(snapshot, view).ok());
         let handover = || leave::handover(snapshot, view, racks, pod);
-        return more_copies.flatten().map_or_else(handover, Ok).map(Some);
+        return change.flatten().map_or_else(handover, Ok).map(Some);
     }
     if let Some(change) = shape::due(snapshot, view)? {
         return Ok(Some(change));

@@ -341,6 +341,7 @@ fn desired_racks(
         Some(_) => racks,
         None => {
             shape::grow_racks(snapshot, view, &mut racks);
+            doomed::grow_rack(snapshot, &mut racks);
             racks::scaled_up(&racks, snapshot.cluster.spec.nodes)
         }
     }

@@ -154,20 +154,24 @@ pub fn unmounted_volume_blocker(snapshot: &Snapshot, view: &ClusterView) -> Opti
 pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Option<Operation> {
     let is_discovered =
         |id: NodeId| view.newest().is_some_and(|s| s.nodes.iter().any(|row| row.id == id));
-    // The nodes count machines by the ring, so a member that has left this one is relocated first.
-    let is_listed_for_another = |machine: &str| {
-        let listed = view.members().filter(|row| row.machine == machine);
-        let mut pods = listed.filter_map(|row| view.pod_of(row.id));
-        pods.any(|pod| !pod.deleting && pod.kube_node != machine)
-    };
     let lost = lost_members(snapshot, view).into_iter().find(|lost| {
         is_discovered(lost.successor)
-            && !is_listed_for_another(&lost.pod.kube_node)
+            && !awaits_relocation(view, lost)
             && displacement::displaced_by(snapshot, view, lost.pod).is_none()
     })?;
     let replaces = lost.member.id.to_string();
     let base = node_operation(snapshot, view, OperationType::Replace, lost.successor);
     moves::adopt_or_start(view, with_pod(snapshot, lost.pod, Operation { replaces, ..base })).ok()
+}
+
+/// The nodes count machines by the ring. So a member is relocated first, if the ring has it on a
+/// machine that it has left, and on which another member or the successor runs.
+fn awaits_relocation(view: &ClusterView, lost: &LostMember) -> bool {
+    let running = view.members().filter_map(|row| Some((row, view.pod_of(row.id)?)));
+    let running = Vec::from_iter(running.filter(|(_, pod)| !pod.deleting));
+    let pods = running.iter().map(|(_, pod)| *pod).chain([lost.pod]);
+    let in_use = BTreeSet::from_iter(pods.map(|pod| &pod.kube_node));
+    running.iter().any(|(row, pod)| pod.kube_node != row.machine && in_use.contains(&row.machine))
 }
 
 /// Whether `replacement` may immediately preempt `operation`. An operation that is moving data must

@@ -106,7 +106,8 @@ fn check_keeps_data(
     if current.all(|(name, factor)| wanted.get(name) >= Some(factor)) {
         return Ok(());
     }
-    match doomed::members(snapshot, view).next() {
+    // A data center that is removed keeps no copy, and hands over its writes in this change.
+    match doomed::members(snapshot, view).find(|pod| wanted.contains_key(&pod.datacenter)) {
         Some(pod) => Err(format!("PVC {} is being deleted, and is replaced first", pod.volume)),
         None => view.check_healthy(),
     }

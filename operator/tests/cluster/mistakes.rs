@@ -221,17 +221,45 @@ async fn survivor_keeps_its_deleted_claim_while_the_new_pods_do_not_start() {
 
 #[tokio::test]
 async fn members_restored_on_other_machines_are_relocated_before_a_lost_one_is_replaced() {
-    let bench = TestBench::on_local_disks(3, |_| {}).await;
-    bench.edit(|spec| spec["hibernated"] = json!(true));
-    converge(&bench).await;
-    let claims = claim_uids(&bench);
-    for other in &claims[..2] {
-        bench.world.nodes().swap_volumes(other.as_str().unwrap(), claims[2].as_str().unwrap());
+    let hibernated = TestBench::on_local_disks(3, |_| {}).await;
+    hibernated.edit(|spec| spec["hibernated"] = json!(true));
+    converge(&hibernated).await;
+    let claims = claim_uids(&hibernated);
+    for (rotation, lost) in [[0, 1], [1, 0]].into_iter().flat_map(|it| [(it, 0), (it, 1), (it, 2)])
+    {
+        let bench = hibernated.fork();
+        for other in rotation {
+            let [one, other] = [2, other].map(|at| claims[at].as_str().unwrap());
+            bench.world.nodes().swap_volumes(one, other);
+        }
+        bench.delete("persistentvolumeclaims", &format!("data-demo-default-{lost}"));
+        bench.reinstall(|_| {});
+        converge(&bench).await;
+        assert_healthy(&bench, 3);
     }
-    bench.delete("persistentvolumeclaims", "data-demo-default-2");
-    bench.reinstall(|_| {});
-    converge(&bench).await;
-    assert_healthy(&bench, 3);
+}
+
+#[tokio::test]
+async fn site_is_removed_although_a_claim_is_deleted_in_it_or_in_the_other() {
+    for (from, to, pod, is_deleted_first) in [
+        ("dc1=1,dc2=2", "dc1=1", "demo-dc1-0", false),
+        ("dc1=2,dc2=1", "dc1=2", "demo-dc2-0", true),
+    ] {
+        let mut bench = formed(from).await;
+        let before = claim_uids(&bench);
+        bench.edit(|spec| set_shape(spec, to));
+        converge(&bench).await;
+        bench.annotate(&bench.printed_annotation("Valid").expect("a command"));
+        if !is_deleted_first {
+            let is_reshaped = |_: &_| document(&bench).replication.len() == 1;
+            bench.converge_or_until(&mut bench.new_run(None), is_reshaped).await;
+        }
+        bench.delete_claim(pod);
+        converge_without_loss(&mut bench).await;
+        assert_reaches(&bench, to).await;
+        let claim = bench.object("persistentvolumeclaims", &format!("data-{pod}"));
+        assert!(claim.is_none_or(|claim| !before.contains(&claim["metadata"]["uid"])));
+    }
 }
 
 #[tokio::test]

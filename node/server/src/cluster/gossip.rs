@@ -114,7 +114,8 @@ fn log_event(event: &GossipEvent) {
                 boot,
                 address,
                 "another process uses this node's id with the same or a later boot number: the \
-                 volume was cloned or rolled back. Stop the older process"
+                 volume was cloned or rolled back. Stop the process on the copy or on the older \
+                 directory"
             );
         }
         GossipEvent::DuplicateProcess { boot, address } => {
