@@ -108,6 +108,13 @@ impl<'a> LoadPod<'a> {
         progress["failed"].as_u64().unwrap_or_else(|| panic!("no count: {progress}"))
     }
 
+    /// Asserts that no more operations have failed than the `failed` of an earlier moment.
+    #[track_caller]
+    pub fn assert_no_failure_since(&self, failed: u64, what: &str) {
+        let progress = self.progress().unwrap_or_else(|error| panic!("the load: {error}"));
+        assert_eq!(progress["failed"], failed, "{what}; the latest: {:#}", progress["failures"]);
+    }
+
     /// Returns the operations so far that failed before their deadline.
     pub fn failed_early(&self) -> Vec<String> {
         let progress = self.progress().unwrap_or_else(|error| panic!("the load: {error}"));

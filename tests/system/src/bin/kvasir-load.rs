@@ -325,6 +325,7 @@ async fn report_progress(
         let latency = |permille| recorder.recent_latency_ms(LATENCY_WINDOW_MS, permille);
         let progress = json!({
             "state": state.get(), "operations": ended, "failed": failed,
+            "failures": recorder.failed_within(u64::MAX),
             "failedEarly": recorder.failed_within(DEADLINE_MS), "repeated": recorder.retried(),
             "p50Ms": latency(500), "p99Ms": latency(990),
         });

@@ -243,7 +243,7 @@ fn application_connects_rotates_its_token_and_loses_access() {
     check_token_rotation(&scenario, &shell, targets);
     scenario.kubectl(&["delete", "kvbk", "check"]);
     load.wait_for_progress(300);
-    assert_eq!(load.failed(), 0, "{:?}", load.failed_early());
+    load.assert_no_failure_since(0, "requests failed");
     load.check_history();
     let buckets = shell.run("kubectl exec store-default-0 -- kvasir bucket list -o json").out;
     assert!(buckets.contains("604800"), "the settings stay too: {buckets}");

@@ -39,7 +39,7 @@ fn application_outlasts_a_pod_that_is_cut_off() {
     });
     let failed = load.failed();
     load.wait_for_progress(500);
-    assert_eq!(load.failed(), failed, "a plain HTTP client has stayed on the pod");
+    load.assert_no_failure_since(failed, "a plain HTTP client has stayed on the pod");
     drop(first);
     wait_for_out_of_service(&kvc, <[String]>::is_empty);
     kvc.wait_ready(TIMEOUT);

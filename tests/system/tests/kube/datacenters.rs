@@ -101,7 +101,7 @@ fn datacenter_outage_does_not_affect_the_other() {
     assert!(put.ok, "{put:?}");
     assert_each_quorum_fails(&client, "west");
     load.wait_for_progress(1_000);
-    assert_eq!(load.failed(), failed, "requests failed in the surviving data center");
+    load.assert_no_failure_since(failed, "requests failed in the surviving data center");
     step("each_quorum is rejected, local_quorum is served");
 
     kvc.change(&json!({"paused": false}));
@@ -111,7 +111,7 @@ fn datacenter_outage_does_not_affect_the_other() {
         if output.ok { Ok(()) } else { Err(format!("{output:?}")) }
     });
     load.wait_for_progress(300);
-    assert_eq!(load.failed(), failed, "requests failed while the other one came back");
+    load.assert_no_failure_since(failed, "requests failed while the other one came back");
     load.check_history();
     step("it is back, and the history is good");
     let pods = kvc.pods();

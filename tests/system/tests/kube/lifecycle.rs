@@ -223,7 +223,7 @@ fn scale_to(kvc: &Kvc<'_>, load: &LoadPod<'_>, documents: &DocumentWatcher, node
     check_move_progress_reported(kvc, &watcher, if nodes > 3 { "Join" } else { "Leave" });
     check_moves_are_minimal(documents, before);
     load.wait_for_progress(300);
-    assert_eq!(load.failed(), failed, "requests failed meanwhile");
+    load.assert_no_failure_since(failed, "requests failed meanwhile");
 }
 
 /// Checks that the status showed increasing progress for the moves, and that events reported them.

@@ -70,7 +70,7 @@ fn bare_manifest_is_locked_and_rolls_without_a_failed_request() {
         kvc.wait_for_condition("Ready", "True", TIMEOUT);
         assert!(kvc.pod_uids().iter().all(|(pod, uid)| before[pod] != *uid), "{revision}");
     }
-    assert_eq!(load.failed(), 0, "{:?}", load.failed_early());
+    load.assert_no_failure_since(0, "requests failed");
     shell.run("kubectl exec load -- /kvasir-load redis GET session | grep alice");
     load.check_history();
 

@@ -98,7 +98,7 @@ fn check_restart_without_dns(kvc: &Kvc<'_>, load: &LoadPod<'_>) {
     drop(dns);
     kvc.scenario.wait_until_ready("demo-default-1", TIMEOUT);
     kvc.wait_ready(TIMEOUT);
-    assert_eq!(load.failed(), failed, "{:?}", load.failed_early());
+    load.assert_no_failure_since(failed, "requests failed");
 }
 
 fn check_wrong_reinstallation(kvc: &Kvc<'_>, shell: &Shell) {

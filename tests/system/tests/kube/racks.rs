@@ -103,7 +103,7 @@ fn check_scale_up_cancellation(kvc: &Kvc<'_>, load: &LoadPod<'_>, documents: &Do
     assert!(changed <= 2 * summary.moved as usize, "too many partitions changed owners");
     assert_eq!(kvc.pods().len(), 4);
     load.wait_for_progress(300);
-    assert_eq!(load.failed(), failed, "requests failed meanwhile");
+    load.assert_no_failure_since(failed, "requests failed meanwhile");
     let events = kvc.events("JoinCancelled");
     assert!(events.iter().any(|message| message.contains(id)), "{events:?}");
     ballast(kvc, &["-X", "DELETE"]);
@@ -142,7 +142,7 @@ fn change_racks(
     kvc.wait_for_condition("Ready", "True", READY_TIMEOUT);
     load.wait_for_progress(300);
     println!("racks {expected:?} after {} s", start.elapsed().as_secs());
-    assert_eq!(load.failed(), failed, "requests failed meanwhile");
+    load.assert_no_failure_since(failed, "requests failed meanwhile");
 }
 
 fn assert_partitions_span_three_racks(document: &Document) {

@@ -60,7 +60,7 @@ fn cluster_changes_its_shape_and_recovers_in_place() {
         wait_for_copies(&kvc, copies);
         load.wait_for_progress(300);
     }
-    assert_eq!(load.failed(), 0, "{:?}", load.failed_early());
+    load.assert_no_failure_since(0, "requests failed");
 
     shell.run("kubectl delete {pvc/data-,pod/}demo-west-{0,2}");
     shell.run(&kvc.printed_command("Degraded"));
