@@ -256,7 +256,7 @@ workers:
   # Number of worker threads. 0 means one per core.
   count: 0
   # Queueing delay at which a worker sheds load. If all its work waits longer than this for 100 ms,
-  # new client requests get 503 overloaded until it catches up.
+  # client requests beyond 16 at a time get 503 overloaded until it catches up.
   late_max: 300ms
   # Whether to migrate busy connections to as few workers as possible under light load, which
   # saves CPU time.

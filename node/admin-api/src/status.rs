@@ -335,7 +335,7 @@ pub struct PressureLoad {
     /// The limit of `call_bytes`, for the currently known members.
     #[serde(default)]
     pub call_max_bytes: u64,
-    /// Workers that are lagging, and reject new requests until they catch up.
+    /// Workers that are lagging, and reject most new requests until they catch up.
     pub workers_behind: u64,
     /// The largest lag of any worker.
     pub late_ms: u64,

@@ -539,7 +539,7 @@ pub struct WorkersConfig {
     /// Number of worker threads. 0 means one per core.
     pub count: u32,
     /// Queueing delay at which a worker sheds load. If all its work waits longer than this for 100
-    /// ms, new client requests get 503 `overloaded` until it catches up.
+    /// ms, client requests beyond 16 at a time get 503 `overloaded` until it catches up.
     pub late_max: Duration,
     /// Whether to migrate busy connections to as few workers as possible under light load,
     /// which saves CPU time.

@@ -299,7 +299,8 @@ mod tests {
                 let (pressure, stats) = worker();
                 let sampler = pressure.clone();
                 tokio::task::spawn_local(async move { sampler.run(|_| ()).await });
-                let first = pressure.enter(WorkKind::Client, ONE).unwrap();
+                let few = Quota { count: kvasir_core::flow::LAGGING_CLIENTS, bytes: 0 };
+                let first = pressure.enter(WorkKind::Client, few).unwrap();
                 sleep(Duration::from_millis(120)).await;
                 assert!(!pressure.is_behind() && stats.lag_us() < 10_000);
                 busy(Duration::from_millis(400), 8).await;

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use kvasir_tests::check::ResourceSample;
 use kvasir_tests::check::bounds::exceeded;
 use kvasir_tests::load::{Metrics, Rate, Workload};
@@ -123,6 +124,35 @@ fn fourfold_overload_keeps_throughput_near_peak() {
         assert!(after.p99 <= before.p99 * 3 / 2, "{after}");
         running.set(false);
         assert_eq!(exceeded(&usage_task.await.expect("it measures")), vec![]);
+    });
+}
+
+#[test]
+fn node_that_is_short_of_cpu_rejects_none_of_a_few_clients() {
+    run(async {
+        let sim = Sim::formed(92, 3, 3, &[]).await;
+        let workload = Workload { servers: sim.servers()[..1].to_vec(), ..workload(&sim) };
+        workload.fill(&sim.client(10 * SECOND)).await;
+        let running = Cell::new(true);
+        let session = async |client: u64| {
+            let (http, mut failed) = (sim.client(10 * SECOND), 0);
+            for number in (1_000_000 * client..).take_while(|_| running.get()) {
+                failed += u64::from(!workload.send_one(&http, number).await);
+                sleep(Duration::from_millis(20 * client)).await;
+            }
+            failed
+        };
+        let starve = async {
+            for _ in 0..20 {
+                sim.pause(0, true);
+                sleep(Duration::from_millis(400)).await;
+                sim.pause(0, false);
+                sleep(Duration::from_millis(10)).await;
+            }
+            running.set(false);
+        };
+        let (failed, ()) = tokio::join!(join_all((1..=8).map(session)), starve);
+        assert_eq!(failed, [0; 8]);
     });
 }
 

@@ -1,8 +1,8 @@
 //! Limits the in-flight work of one worker, per kind of work.
 //!
 //! Each kind has its own quota of items and bytes, so a flood of clients leaves capacity for other
-//! nodes' requests, and repair never saturates a worker. A lagging worker admits only one client
-//! request and one item of each background kind at a time. It still admits replica requests,
+//! nodes' requests, and repair never saturates a worker. A lagging worker admits only a few client
+//! requests and one item of each background kind at a time. It still admits replica requests,
 //! because their coordinators have already admitted the client and a rejection would waste that
 //! work. A kind with nothing in flight always admits one item of any size, so no kind starves.
 
@@ -49,6 +49,10 @@ pub struct Quotas([Quota; WorkKind::ALL.len()]);
 
 /// Each background kind's quota is the replica quota divided by this.
 const BACKGROUND_DIVISOR: usize = 8;
+
+/// How many client requests a lagging worker keeps in flight. So few are not the cause of its lag,
+/// as when other processes take its CPU, and rejecting them would shorten no wait.
+pub const LAGGING_CLIENTS: usize = 16;
 
 impl Quotas {
     pub fn new(clients: Quota, replicas: Quota) -> Self {
@@ -123,10 +127,16 @@ impl Admission {
         if in_flight.count == 0 {
             return Ok(());
         }
-        if lagging && work != WorkKind::Replica {
+        let count = in_flight.count.saturating_add(cost.count);
+        let lagging_max = match work {
+            WorkKind::Client => LAGGING_CLIENTS,
+            WorkKind::Replica => usize::MAX,
+            WorkKind::Handoff | WorkKind::Repair | WorkKind::Stream => 1,
+        };
+        if lagging && count > lagging_max {
             return Err(ShedReason::Behind);
         }
-        if in_flight.count.saturating_add(cost.count) > quota.count {
+        if count > quota.count {
             return Err(ShedReason::Count);
         }
         if in_flight.bytes.saturating_add(cost.bytes) > quota.bytes {
@@ -206,20 +216,24 @@ mod tests {
     }
 
     #[test]
-    fn lagging_worker_admits_one_item_except_replica_work() {
-        let mut admission = small_admission();
+    fn lagging_worker_admits_few_items_except_replica_work() {
+        let quota = Quota { count: 64, bytes: usize::MAX };
+        let mut admission = Admission::new(Quotas::new(quota, quota));
         for work in WorkKind::ALL {
-            assert_eq!(admission.admit(work, ONE, true), Ok(()), "the first: {}", work.name());
-            let second = admission.admit(work, ONE, true);
-            let expected = if work == WorkKind::Replica { Ok(()) } else { Err(ShedReason::Behind) };
-            assert_eq!(second, expected, "{}", work.name());
+            let admitted = (0..100).filter(|_| admission.admit(work, ONE, true).is_ok()).count();
+            let expected = match work {
+                WorkKind::Client => (16, Err(ShedReason::Behind)),
+                WorkKind::Replica => (64, Err(ShedReason::Count)),
+                _ => (1, Err(ShedReason::Behind)),
+            };
+            assert_eq!((admitted, admission.check(work, ONE, true)), expected, "{}", work.name());
         }
     }
 
     #[test]
     fn retry_after_is_spread_evenly() {
         let mut admission = small_admission();
-        admission.admit(WorkKind::Client, ONE, true).unwrap();
+        admission.admit(WorkKind::Client, Quota { count: 4, bytes: 0 }, true).unwrap();
         let mut pauses: Vec<u64> = (0..6)
             .map(|_| {
                 admission.admit(WorkKind::Client, ONE, true).unwrap_err();

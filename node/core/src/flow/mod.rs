@@ -2,7 +2,7 @@
 //!
 //! Rejecting a request early is cheap. A request that is queued for too long costs as much as a
 //! successful one, although its client has stopped waiting. So each kind of work has its own quota
-//! ([`Admission`]), and a lagging worker ([`LagDetector`]) rejects new client requests and almost
+//! ([`Admission`]), and a lagging worker ([`LagDetector`]) rejects most client requests and almost
 //! all background work. Under light load, fewer workers serve the clients ([`WorkerPacking`]).
 //!
 //! - No kind of work can use another's quota, and under any load each may have one item in flight.
@@ -18,6 +18,6 @@ pub mod admission;
 pub mod backlog;
 pub mod packing;
 
-pub use admission::{Admission, Quota, Quotas, ShedReason, WorkKind};
+pub use admission::{Admission, LAGGING_CLIENTS, Quota, Quotas, ShedReason, WorkKind};
 pub use backlog::LagDetector;
 pub use packing::{LoadReport, WorkerPacking};

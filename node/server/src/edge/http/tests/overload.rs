@@ -2,6 +2,7 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use kvasir_core::flow::LAGGING_CLIENTS;
 use tokio::time::{Instant, advance, sleep};
 
 use super::slow::{ChannelListener, until_closed};
@@ -135,8 +136,10 @@ fn lagging_worker_rejects_immediately() {
         let pressure = harness.pressure.clone();
         tokio::task::spawn_local(async move { pressure.run(|_| ()).await });
         harness.memory.delay.set(Duration::from_secs(20));
-        let mut busy = harness.connect();
-        busy.write_all(b"GET /v1/kv/b/k?timeout=60s HTTP/1.1\r\n\r\n").await.unwrap();
+        let mut busy = Vec::from_iter((0..LAGGING_CLIENTS).map(|_| harness.connect()));
+        for client in &mut busy {
+            client.write_all(b"GET /v1/kv/b/k?timeout=60s HTTP/1.1\r\n\r\n").await.unwrap();
+        }
         sleep(Duration::from_millis(60)).await;
         for _ in 0..6 {
             advance(Duration::from_millis(400)).await;
