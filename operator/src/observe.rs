@@ -76,7 +76,7 @@ pub async fn observe(
     let found = with_timeout(pods.list(&selector)).await?.items.into_iter();
     let found = found.filter(|pod| is_own_pod(&cluster, &stateful_sets, pod));
     let observed: Vec<ObservedPod> = found.map(|pod| observe_pod(&pod, now)).collect();
-    let volumes = volumes(context.client, &cluster, &observed).await?;
+    let volumes = volumes(context.client, &cluster, &stateful_sets, &observed).await?;
     let certificates = certificates::observe_certificates(context.client, &cluster).await?;
     let restore = jobs::restore(context.client, &cluster).await?;
     let lost_kube_nodes =
@@ -105,33 +105,32 @@ pub async fn observe(
     })
 }
 
-/// Reads the nodes' PVCs: those with the cluster's labels, and any other that a pod mounts as its
-/// own, such as one that was restored from a snapshot.
+/// Reads the nodes' PVCs: those with the cluster's labels, and those that one of its StatefulSets
+/// mounts or would mount, such as one that was restored from a snapshot.
 async fn volumes(
     client: &Client,
     cluster: &KVCluster,
+    stateful_sets: &BTreeMap<String, ObservedStatefulSet>,
     pods: &[ObservedPod],
 ) -> Result<BTreeMap<String, ObservedVolume>, kube::Error> {
     let claims: Api<PersistentVolumeClaim> =
         Api::namespaced(client.clone(), &cluster.namespace().unwrap_or_default());
-    let selector = ListParams::default().labels(&names::selector_text(cluster));
-    let labelled = with_timeout(claims.list(&selector)).await?.items;
-    // Users may put the label on their own PVCs, which must never be resized or deleted.
-    let has_own_name = |volume: &ObservedVolume| {
-        volume.name == names::volume(&names::pod(cluster, &volume.rack, volume.ordinal))
+    let own = |claim: &PersistentVolumeClaim| {
+        let volume = volume(cluster, claim);
+        // Users may put the label on their own PVCs, which must never be resized or deleted.
+        let has_own_name = |rack: &&String| {
+            volume.name == names::volume(&names::pod(cluster, rack, volume.ordinal))
+        };
+        let label = claim.labels().get(names::CLUSTER);
+        let labelled = label.filter(|name| **name == names::cluster(cluster)).map(|_| &volume.rack);
+        let mounted = pods.iter().filter(|pod| pod.volume == volume.name).map(|pod| &pod.rack);
+        let unclaimed = stateful_sets.iter().filter(|(_, set)| set.owned && label.is_none());
+        let mut racks = labelled.into_iter().chain(mounted).chain(unclaimed.map(|(rack, _)| rack));
+        let rack = racks.find(has_own_name)?.clone();
+        Some((volume.name.clone(), ObservedVolume { rack, ..volume }))
     };
-    let labelled = labelled.iter().map(|claim| volume(cluster, claim)).filter(has_own_name);
-    let mut all = BTreeMap::from_iter(labelled.map(|volume| (volume.name.clone(), volume)));
-    for pod in pods {
-        if !pod.volume.is_empty()
-            && !all.contains_key(&pod.volume)
-            && let Some(claim) = with_timeout(claims.get_opt(&pod.volume)).await?
-        {
-            let mounted = ObservedVolume { rack: pod.rack.clone(), ..volume(cluster, &claim) };
-            all.extend(has_own_name(&mounted).then(|| (mounted.name.clone(), mounted)));
-        }
-    }
-    Ok(all)
+    let all = with_timeout(claims.list(&ListParams::default())).await?;
+    Ok(all.iter().filter_map(own).collect())
 }
 
 pub async fn with_timeout<T>(
@@ -269,6 +268,12 @@ fn volume(cluster: &KVCluster, claim: &PersistentVolumeClaim) -> ObservedVolume 
     // The PVC will be garbage collected with a deleted KVCluster of the same name.
     let has_deleted_owner =
         owners.any(|owner| owner.kind == KVCluster::kind(&()) && owner.uid != uid);
+    let has_source = spec.is_some_and(|spec| {
+        let is_chosen = !claim.annotations().contains_key("pv.kubernetes.io/bound-by-controller");
+        spec.data_source.is_some()
+            || spec.data_source_ref.is_some()
+            || (spec.volume_name.is_some() && is_chosen)
+    });
     ObservedVolume {
         name: claim.name_any(),
         uid: claim.uid().unwrap_or_default(),
@@ -277,6 +282,7 @@ fn volume(cluster: &KVCluster, claim: &PersistentVolumeClaim) -> ObservedVolume 
         ordinal: ordinal(&claim.name_any()),
         requested: requests.and_then(|map| map.get("storage")).cloned().unwrap_or_default(),
         bound_to: spec.and_then(|spec| spec.volume_name.clone()).unwrap_or_default(),
+        has_source,
         capacity: capacity.and_then(|map| map.get("storage")).cloned(),
         resize_status: resize.collect::<Vec<_>>().join("; "),
         metadata: json!({"metadata": {"labels": claim.labels(), "annotations": claim.annotations()}}),

@@ -186,6 +186,12 @@ impl ObservedPod {
         }
     }
 
+    /// Whether anti-affinity keeps the pod pending. The scheduler checks that last, so it is then
+    /// the only obstacle on at least one Kubernetes node.
+    pub fn is_refused_by_anti_affinity(&self) -> bool {
+        self.scheduler_message.contains("anti-affinity")
+    }
+
     /// Whether its container runs, but keeps the node stopped for `spec.stoppedPod`.
     pub fn is_stopped(&self) -> bool {
         matches!(self.node, ObservedNode::Stopped)
@@ -240,6 +246,8 @@ pub struct ObservedVolume {
     pub requested: Quantity,
     /// The PersistentVolume behind it; empty before it is bound.
     pub bound_to: String,
+    /// Whether its author named a snapshot or an existing volume, so that it may come with data.
+    pub has_source: bool,
     /// The actual size, once the PVC is bound.
     pub capacity: Option<Quantity>,
     /// A summary of the PVC's resize conditions; empty if there are none.

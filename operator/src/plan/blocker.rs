@@ -193,6 +193,9 @@ pub enum Blocker {
          raise spec.nodes so that a pod mounts it"
     )]
     UnmountedVolume { node: String, pod: String, claim: String },
+    /// Nothing is replaced or given up, because of an untried PVC.
+    #[error("{0}")]
+    VolumeNotStarted(String),
     #[error(
         "too few replicas are intact to rebuild the rest: bring back the volumes of {pods} if you \
          can. Otherwise make sure that their old nodes stay off, and give up {writes}{request}"
@@ -294,6 +297,7 @@ impl Blocker {
             Self::KubeNodeLost { .. } => "WorkerGone",
             Self::LostVolume { .. } => "LostVolume",
             Self::UnmountedVolume { .. } => "UnmountedVolume",
+            Self::VolumeNotStarted(_) => "VolumeNotStarted",
             Self::LossNotAccepted { .. } => "LossNotAccepted",
             Self::GivenUp { .. } => "GivenUp",
             Self::Displaced { .. } => "Displaced",
@@ -339,6 +343,7 @@ impl Blocker {
             | Self::KubeNodeLost { .. }
             | Self::LostVolume { .. }
             | Self::UnmountedVolume { .. }
+            | Self::VolumeNotStarted(_)
             | Self::LossNotAccepted { .. }
             | Self::GivenUp { .. }
             | Self::VolumesDeleting { .. }

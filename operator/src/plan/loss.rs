@@ -15,7 +15,7 @@ use super::blocker::Blocker;
 use super::bootstrap::pod_target;
 use super::step::Step;
 use super::view::ClusterView;
-use super::{confirmation, moves};
+use super::{confirmation, moves, untried};
 use crate::crd::LossStatus;
 use crate::planted::{Bug, is_planted};
 use crate::render::names;
@@ -44,10 +44,16 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> LossPlan {
         return LossPlan { record, ..LossPlan::default() };
     };
     let at_stake = all_losses(status);
-    let mut record = record.unwrap_or_else(|| new_outage(snapshot));
     let down = view.members().filter(|row| at_stake.nodes.contains(&row.id));
     let down = down.filter(|row| !row.liveness.is_up()).map(|row| row.id.to_string());
-    record.down = BTreeSet::from_iter(down.chain(record.down)).into_iter().collect();
+    let mut down = BTreeSet::from_iter(down);
+    if let Some(advice) = untried::advice(snapshot, view, &down) {
+        let blocker = Some(Blocker::VolumeNotStarted(advice));
+        return LossPlan { record, blocker, ..LossPlan::default() };
+    }
+    let mut record = record.unwrap_or_else(|| new_outage(snapshot));
+    down.extend(record.down);
+    record.down = down.into_iter().collect();
     let accepted = confirmation::confirmed(snapshot, names::ACCEPT_LOSS, record.since);
     if !loss.nodes.iter().all(|id| accepted.contains(&*short_id(*id))) {
         let blocker = Some(advise(snapshot, &at_stake, &record));

@@ -58,6 +58,7 @@ pub mod stopping;
 mod templates;
 mod tokens;
 pub mod unschedulable;
+mod untried;
 pub mod user;
 pub mod view;
 pub mod volumes;

@@ -4,17 +4,21 @@ use kvasir_admin_api::OperationState;
 use kvasir_core::id::NodeId;
 
 use super::blocker::Blocker;
-use super::lost_kube_nodes;
 use super::pod_health::is_isolated;
 use super::replace::{self, LostMember};
 use super::view::ClusterView;
+use super::{lost_kube_nodes, untried};
 use crate::render::names;
 use crate::snapshot::{ObservedNode, Snapshot};
 
 pub fn find(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
     let mut blockers = pod_problems(snapshot, view);
     let lost = replace::lost_members(snapshot, view);
-    let then = match view.newest().is_some_and(|status| status.lacks_majority()) {
+    let lacks_majority = view.newest().is_some_and(|status| status.lacks_majority());
+    // Without a majority, the same advice takes the place of the recovery's command.
+    let restoring = untried::restore_advice(snapshot, view).filter(|_| !lacks_majority);
+    blockers.extend(restoring.map(Blocker::VolumeNotStarted));
+    let then = match lacks_majority {
         true => "they cannot be rebuilt while no majority of the members is up",
         false => "a new node replaces it and rebuilds its data from the other replicas",
     };

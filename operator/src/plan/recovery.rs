@@ -13,9 +13,8 @@ use super::bootstrap::pod_target;
 use super::loss::{self, LossPlan};
 use super::step::Step;
 use super::view::ClusterView;
-use super::{confirmation, doomed, shape};
+use super::{confirmation, doomed, shape, untried};
 use crate::crd::LossStatus;
-use crate::planted::{Bug, is_planted};
 use crate::render::names;
 use crate::snapshot::Snapshot;
 
@@ -32,11 +31,7 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> Option<LossPlan> {
     }
     let down = BTreeSet::from_iter(request.lost.iter().map(ToString::to_string));
     let old = loss::outage(snapshot).filter(|old| old.down.iter().all(|id| down.contains(id)));
-    if let Some(claim) = unmounted_claim(snapshot, &down) {
-        let advice = Some(format!(
-            "PVC {claim}, which no pod mounts, may hold a member that is down: let its pod start, \
-             or delete the PVC if its data is lost"
-        ));
+    if let advice @ Some(_) = untried::advice(snapshot, view, &down) {
         return Some(LossPlan { record: old.cloned(), advice, ..LossPlan::default() });
     }
     let outage = old.cloned().unwrap_or_else(|| loss::new_outage(snapshot));
@@ -52,16 +47,6 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> Option<LossPlan> {
     let command = confirmation::request(snapshot, names::RECOVER, record.since, &items);
     let advice = Some(format!("{}{command}", explain(snapshot, status, request)));
     Some(LossPlan { record: Some(record), step, blocker: None, advice })
-}
-
-/// Returns a PVC that may hold one of the `down` members, and has had no chance to start it.
-fn unmounted_claim<'a>(snapshot: &'a Snapshot, down: &BTreeSet<String>) -> Option<&'a str> {
-    let found = snapshot.volumes.values().find(|volume| {
-        !volume.deleting
-            && volume.annotation(names::NODE_ID).map_or(!down.is_empty(), |id| down.contains(id))
-            && snapshot.pods.values().all(|pod| pod.volume != volume.name)
-    });
-    found.map(|volume| &*volume.name).filter(|_| !is_planted(Bug::KeepConfirmations))
 }
 
 /// A data center that is down cannot hand over its writes, so removing it takes a recovery even if

@@ -16,7 +16,7 @@ use super::blocker::Blocker;
 use super::journal::Progress;
 use super::membership::{node_operation, with_pod};
 use super::view::ClusterView;
-use super::{displacement, moves};
+use super::{displacement, moves, untried};
 use crate::crd::{Operation, OperationType};
 use crate::render::names;
 use crate::snapshot::{ObservedNode, ObservedPod, ObservedVolume, Snapshot};
@@ -158,6 +158,7 @@ pub fn due(snapshot: &Snapshot, view: &ClusterView) -> Option<Operation> {
         is_discovered(lost.successor)
             && !awaits_relocation(view, lost)
             && displacement::displaced_by(snapshot, view, lost.pod).is_none()
+            && untried::restore_advice(snapshot, view).is_none()
     })?;
     let replaces = lost.member.id.to_string();
     let base = node_operation(snapshot, view, OperationType::Replace, lost.successor);

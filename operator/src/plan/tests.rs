@@ -243,6 +243,7 @@ impl Scenario {
             ordinal: i32::try_from(number).unwrap(),
             requested: Quantity("1Gi".into()),
             bound_to: format!("disk-{number}"),
+            has_source: false,
             capacity: None,
             resize_status: String::new(),
             owned: false,

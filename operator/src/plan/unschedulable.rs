@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::blocker::Blocker;
 use super::bootstrap::recorded_factors;
-use super::volumes;
+use super::{untried, volumes};
 use crate::crd::{NodeState, UpdateType};
 use crate::render::compare::parse_quantity;
 use crate::render::names;
@@ -34,11 +34,10 @@ pub fn blocker(snapshot: &Snapshot) -> Option<Blocker> {
     })
 }
 
-/// Returns the remedy for an unschedulable pod. Anti-affinity is tested first: the scheduler checks
-/// it last, so if it is mentioned, it is the only obstacle on at least one Kubernetes node.
+/// Returns the remedy for an unschedulable pod.
 fn remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
     let delete = names::delete_volume_command(&snapshot.cluster, &pod.name);
-    if pod.scheduler_message.contains("anti-affinity") {
+    if pod.is_refused_by_anti_affinity() {
         let remedy = anti_affinity_remedy(snapshot);
         return match has_spare_volume(snapshot, pod) {
             true => format!(
@@ -89,6 +88,7 @@ fn has_spare_volume(snapshot: &Snapshot, pod: &ObservedPod) -> bool {
     let volume = snapshot.volumes.get(&pod.volume).filter(|volume| !volume.bound_to.is_empty());
     volume.filter(|_| members.peek().is_some()).is_some_and(|volume| {
         members.all(|row| !row.volume_uid.is_empty() && row.volume_uid != volume.uid)
+            && !untried::may_hold_member(snapshot, volume)
     })
 }
 
@@ -125,6 +125,12 @@ fn volume_remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
     let mut rows = status.into_iter().flat_map(|status| &status.node_statuses);
     let member = rows.find(|row| row.pod == pod.name && !row.machine.is_empty());
     let Some(member) = member else {
+        let volume = snapshot.volumes.get(&pod.volume);
+        if volume.is_some_and(|volume| untried::may_hold_member(snapshot, volume)) {
+            return "its volume may hold a member, and cannot move: bring the Kubernetes node of \
+                    that volume back, or uncordon it"
+                .to_owned();
+        }
         return format!(
             "its volume was provisioned where the pod cannot run: use a StorageClass with \
              volumeBindingMode WaitForFirstConsumer, then delete PVC {} and the pod",

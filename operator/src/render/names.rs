@@ -83,7 +83,12 @@ pub fn kubectl(cluster: &KVCluster, verb: &str) -> String {
 
 /// The command that starts a pod on an empty volume.
 pub fn delete_volume_command(cluster: &KVCluster, pod: &str) -> String {
-    format!("{} pvc/{} pod/{pod}", kubectl(cluster, "delete"), volume(pod))
+    delete_volumes_command(cluster, &[pod])
+}
+
+pub fn delete_volumes_command(cluster: &KVCluster, pods: &[&str]) -> String {
+    let objects = Vec::from_iter(pods.iter().map(|pod| format!("pvc/{} pod/{pod}", volume(pod))));
+    format!("{} {}", kubectl(cluster, "delete"), objects.join(" "))
 }
 
 /// The KVUser, and its connection Secret, that a cluster without `spec.access` gets.

@@ -35,6 +35,7 @@ mod old_nodes;
 mod operator;
 mod protection;
 mod racks;
+mod restores;
 mod revocation;
 mod scenarios;
 mod search;

@@ -125,6 +125,13 @@ async fn wrong_reinstall_prints_no_recovery_and_gives_nobody_up() {
     bench.edit(|spec| set_shape(spec, "dc1=3"));
     crash(&bench, &["demo-dc1-1", "demo-dc1-2"]);
     converge(&bench).await;
+    assert!(bench.message("Degraded").contains("has not started"), "{:#}", bench.status());
+    crash(&bench, &["demo-dc1-1"]);
+    converge(&bench).await;
+    crash(&bench, &["demo-dc1-2"]);
+    converge(&bench).await;
+    crash(&bench, &["demo-dc1-1", "demo-dc1-2"]);
+    converge(&bench).await;
     assert!(bench.message("Degraded").contains("annotation is void"), "{:#}", bench.status());
     crash(&bench, &[]);
     assert_reaches(&bench, "dc1=3").await;

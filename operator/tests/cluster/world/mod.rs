@@ -189,6 +189,7 @@ pub fn bind_volume(store: &mut Store, pod: &crate::api::store::Key, kube_node: &
     let volume = json!({"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": terms}}}});
     store.create(key("persistentvolumes", "", &disk), volume).expect("a new name");
     bound["spec"]["volumeName"] = json!(disk);
+    bound["metadata"]["annotations"]["pv.kubernetes.io/bound-by-controller"] = json!("yes");
     store.replace(&claim, bound).expect("the object was just read");
 }
 

@@ -178,6 +178,11 @@ impl FakeNodes {
         self.volumes.get(claim)
     }
 
+    /// Restores a snapshot of one claim's volume into that of another.
+    pub fn copy_volume(&mut self, from: &str, to: &str) {
+        self.volumes.insert(to.to_owned(), self.volumes[from].clone());
+    }
+
     pub fn swap_volumes(&mut self, one: &str, other: &str) {
         let contents = [one, other].map(|claim| self.volumes[claim].clone());
         self.volumes.extend([other, one].map(str::to_owned).into_iter().zip(contents));

@@ -64,9 +64,9 @@ fn assert_has_data_of_snapshots(kvc: &Kvc<'_>) {
 }
 
 fn check_clone(clone: &Kvc<'_>, original: &Kvc<'_>, shell: &Shell) {
-    // Until every node has started, the command would also give some up.
-    clone.wait_for_message("Degraded", ":trust-volumes");
-    shell.run(&clone.printed_command("Degraded"));
+    let command = clone.printed_command("Degraded");
+    assert!(command.ends_with(":trust-volumes"), "it gives members up: {command}");
+    shell.run(&command);
     assert_has_data_of_snapshots(clone);
     let id = |kvc: &Kvc<'_>| kvc.object()["status"]["clusterID"].clone();
     assert_ne!(id(clone), id(original));

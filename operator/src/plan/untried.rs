@@ -1,0 +1,105 @@
+//! Finds *untried* PVCs: those that may hold a member which is down, and have had no chance to start
+//! it. While there is one, no command that gives members up is printed or obeyed. The way out is to
+//! let its pod start, or to delete the PVC, since the one that takes its place is known to be empty.
+
+use std::collections::BTreeSet;
+
+use super::displacement::holds_no_member;
+use super::view::ClusterView;
+use crate::planted::{Bug, is_planted};
+use crate::render::names;
+use crate::snapshot::{ObservedPod, ObservedVolume, Snapshot};
+
+/// Kubernetes sets these on a PVC whose volume is created for it, and for a scheduled pod.
+const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
+const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+
+/// Returns what to do about a PVC that may hold one of the `down` members.
+pub fn advice(snapshot: &Snapshot, view: &ClusterView, down: &BTreeSet<String>) -> Option<String> {
+    let is_untried = |volume: &ObservedVolume, pod: Option<&ObservedPod>| {
+        pod.is_none_or(|pod| is_crowded_out(volume, pod) || is_restoring(snapshot, volume, pod))
+    };
+    find(snapshot, view, down, is_untried).filter(|_| !is_planted(Bug::KeepConfirmations))
+}
+
+/// Returns what to do about a restored PVC. Until it has started, it may hold any member that is
+/// down, also one whose own pod is empty.
+pub fn restore_advice(snapshot: &Snapshot, view: &ClusterView) -> Option<String> {
+    let down = view.members().filter(|row| !row.liveness.is_up()).map(|row| row.id.to_string());
+    find(snapshot, view, &down.collect(), |volume, pod| {
+        pod.is_some_and(|pod| is_restoring(snapshot, volume, pod))
+    })
+}
+
+/// Whether the PVC has held a member, or was filled from elsewhere and has never run a node.
+pub fn may_hold_member(snapshot: &Snapshot, volume: &ObservedVolume) -> bool {
+    let mut members = snapshot.member_rows().peekable();
+    volume.annotation(names::NODE_ID).map_or(volume.has_source, |id| {
+        members.peek().is_none() || members.any(|row| row.node_id == id)
+    })
+}
+
+fn find(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    down: &BTreeSet<String>,
+    is_untried: impl Fn(&ObservedVolume, Option<&ObservedPod>) -> bool,
+) -> Option<String> {
+    let mut candidates = snapshot.volumes.values().filter(|volume| {
+        !volume.deleting
+            && volume.annotation(names::NODE_ID).map_or(!down.is_empty(), |id| down.contains(id))
+    });
+    candidates.find_map(|volume| {
+        let pod = snapshot.pods.values().find(|pod| pod.volume == volume.name);
+        is_untried(volume, pod).then(|| describe(snapshot, view, &volume.name, pod))
+    })
+}
+
+/// Whether the volume could be mounted, if other pods of the cluster were not in the way.
+fn is_crowded_out(volume: &ObservedVolume, pod: &ObservedPod) -> bool {
+    let is_new =
+        volume.annotation(PROVISIONER).is_some() && volume.annotation(SELECTED_NODE).is_none();
+    let may_have_data =
+        volume.annotation(names::NODE_ID).is_some() || !(volume.bound_to.is_empty() || is_new);
+    may_have_data && pod.is_refused_by_anti_affinity()
+}
+
+/// Whether the volume came with data, and this resource has yet to hear which.
+fn is_restoring(snapshot: &Snapshot, volume: &ObservedVolume, pod: &ObservedPod) -> bool {
+    (volume.has_source || volume.annotation(names::NODE_ID).is_some())
+        && pod.status().is_none()
+        && snapshot.member_rows().all(|row| row.volume_uid != volume.uid)
+}
+
+fn describe(
+    snapshot: &Snapshot,
+    view: &ClusterView,
+    claim: &str,
+    pod: Option<&ObservedPod>,
+) -> String {
+    let (state, remedy) = match pod {
+        None => ("no pod mounts it".to_owned(), "let its pod start".to_owned()),
+        Some(pod) if pod.is_refused_by_anti_affinity() => {
+            (format!("anti-affinity keeps {} pending", pod.name), make_room(snapshot, view))
+        }
+        Some(pod) => (format!("{} has not started on it", pod.name), "let it start".to_owned()),
+    };
+    format!(
+        "PVC {claim} may hold a member that is down, but {state}. Delete that PVC only if its data \
+         is lost; otherwise {remedy}"
+    )
+}
+
+/// Names all empty pods, since the operator does not know where a volume is.
+fn make_room(snapshot: &Snapshot, view: &ClusterView) -> String {
+    let empty = view.blank.values().map(|response| response.pod);
+    let empty = empty.filter(|pod| holds_no_member(snapshot, view, pod));
+    let empty = Vec::from_iter(empty.map(|pod| pod.name.as_str()));
+    match empty.is_empty() {
+        true => "add a Kubernetes node that can mount it".to_owned(),
+        false => format!(
+            "add a Kubernetes node that can mount it, or move the empty pods out of its way: {}",
+            names::delete_volumes_command(&snapshot.cluster, &empty)
+        ),
+    }
+}
