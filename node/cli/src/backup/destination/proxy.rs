@@ -16,17 +16,27 @@ use super::settings::Environment;
 use crate::failure::Failure;
 
 pub fn matcher(environment: &Environment) -> Result<Matcher, Failure> {
-    let value = |name: &str| {
-        environment.first(&[name, &name.to_uppercase()]).unwrap_or_default().to_owned()
+    let value = |name: &str| environment.first(&[name, &name.to_uppercase()]).unwrap_or_default();
+    let proxy = |name: &str| match value(name) {
+        text if text.is_empty() || is_proxy(text) => Ok(text),
+        // The value may contain a password.
+        _ => Err(Failure::usage(
+            format!("{} is not the URL of a proxy", name.to_uppercase()),
+            format!("correct or unset {}, as in http://proxy:3128", name.to_uppercase()),
+        )),
     };
     let proxies = Matcher::builder()
-        .all(value("all_proxy"))
-        .http(value("http_proxy"))
-        .https(value("https_proxy"));
-    proxies.no(value("no_proxy")).build_strict().map_err(|invalid| {
-        let hint = "correct or unset HTTPS_PROXY, HTTP_PROXY or ALL_PROXY, as in http://proxy:3128";
-        Failure::usage(invalid.to_string(), hint)
-    })
+        .all(proxy("all_proxy")?)
+        .http(proxy("http_proxy")?)
+        .https(proxy("https_proxy")?);
+    Ok(proxies.no(value("no_proxy")).build_lossy())
+}
+
+/// A [`Matcher`] ignores a value that it cannot parse, and takes a mistyped port for none.
+fn is_proxy(text: &str) -> bool {
+    let proxy =
+        Matcher::builder().all(text).build_lossy().intercept(&Uri::from_static("http://s3"));
+    proxy.is_some_and(|proxy| url::Url::parse(&proxy.uri().to_string()).is_ok())
 }
 
 /// Returns a URL's `host:port`.

@@ -420,9 +420,12 @@ mod tests {
 
     #[tokio::test]
     async fn mistyped_proxy_is_refused_and_not_bypassed() {
-        let env = [("HTTPS_PROXY", "htp://proxy:3128")];
-        let opened = open_with_timeout("https://localhost:1", ("b", ""), &env, TIMEOUT).await;
-        assert!(opened.is_err_and(|failure| failure.hint.contains("unset HTTPS_PROXY")));
+        for proxy in ["htp://localhost:3128", "http://localhost:99999", "localhost:31x8"] {
+            let env = [("HTTPS_PROXY", proxy)];
+            let opened = open_with_timeout("https://localhost:1", ("b", ""), &env, TIMEOUT).await;
+            let failure = opened.err().expect(proxy);
+            assert!(failure.hint.contains("unset HTTPS_PROXY"), "{proxy}");
+        }
     }
 
     #[tokio::test]
