@@ -40,7 +40,11 @@ pub fn due(
     if let Some(pod) = doomed::next_to_leave(snapshot, view) {
         // More copies protect the data sooner than a handover, and a removed site needs none.
         let change = shape::pending(snapshot, view).and(shape::due(snapshot, view).ok());
-        let handover = || leave::handover(snapshot, view, racks, pod);
+        // The empty members of that site may occupy the Kubernetes node that the handover needs.
+        let make_room = || leave::due(snapshot, view, racks).ok().filter(|it| it.without_data);
+        let handover = || {
+            leave::handover(snapshot, view, racks, pod).or_else(|waits| make_room().ok_or(waits))
+        };
         return change.flatten().map_or_else(handover, Ok).map(Some);
     }
     if let Some(change) = shape::due(snapshot, view)? {

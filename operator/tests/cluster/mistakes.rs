@@ -252,7 +252,8 @@ async fn site_is_removed_although_a_claim_is_deleted_in_it_or_in_the_other() {
         ("dc1=1,dc2=2", "dc1=1", "demo-dc1-0", false),
         ("dc1=2,dc2=1", "dc1=2", "demo-dc2-0", true),
     ] {
-        let mut bench = formed(from).await;
+        // The handover needs a Kubernetes node of the removed site.
+        let mut bench = TestBench::on_local_disks(3, |spec| set_shape(spec, from)).await;
         let before = claim_uids(&bench);
         bench.edit(|spec| set_shape(spec, to));
         converge(&bench).await;
