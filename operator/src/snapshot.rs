@@ -186,12 +186,6 @@ impl ObservedPod {
         }
     }
 
-    /// Whether anti-affinity keeps the pod pending. The scheduler checks that last, so it is then
-    /// the only obstacle on at least one Kubernetes node.
-    pub fn is_refused_by_anti_affinity(&self) -> bool {
-        self.scheduler_message.contains("anti-affinity")
-    }
-
     /// Whether its container runs, but keeps the node stopped for `spec.stoppedPod`.
     pub fn is_stopped(&self) -> bool {
         matches!(self.node, ObservedNode::Stopped)

@@ -79,7 +79,10 @@ fn check_all_blank<'a>(
             let mut pods = snapshot.pods.values();
             let pod = pods.find(|pod| pod.rack == *rack && pod.ordinal == ordinal);
             let Some(pod) = pod.filter(|pod| !pod.deleting) else {
-                let message = format!("pod {ordinal} of rack {rack}");
+                let message = format!(
+                    "pod {ordinal} of rack {rack}; if an earlier one stays Terminating on a \
+                     Kubernetes node that is off, delete it with --force"
+                );
                 return Err(Blocker::NotFormable(message));
             };
             let blank = view.node_id_of(pod).is_some_and(|id| view.blank.contains_key(&id));

@@ -14,11 +14,8 @@ use crate::snapshot::{ObservedNode, Snapshot};
 pub fn find(snapshot: &Snapshot, view: &ClusterView) -> Vec<Blocker> {
     let mut blockers = pod_problems(snapshot, view);
     let lost = replace::lost_members(snapshot, view);
-    let lacks_majority = view.newest().is_some_and(|status| status.lacks_majority());
-    // Without a majority, the same advice takes the place of the recovery's command.
-    let restoring = untried::restore_advice(snapshot, view).filter(|_| !lacks_majority);
-    blockers.extend(restoring.map(Blocker::VolumeNotStarted));
-    let then = match lacks_majority {
+    blockers.extend(untried::restore_advice(snapshot, view).map(Blocker::VolumeNotStarted));
+    let then = match view.newest().is_some_and(|status| status.lacks_majority()) {
         true => "they cannot be rebuilt while no majority of the members is up",
         false => "a new node replaces it and rebuilds its data from the other replicas",
     };

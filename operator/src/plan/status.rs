@@ -380,8 +380,8 @@ fn single_copy(snapshot: &Snapshot, view: &ClusterView) -> ConditionValue {
 fn with_recovery(inputs: &StatusInputs, message: String) -> String {
     match &inputs.recovery {
         // The command comes last, and must fit into the condition.
-        Some(advice) => format!("{message:.300}. {advice}"),
-        None => message,
+        Some(advice) if !message.ends_with(advice) => format!("{message:.300}. {advice}"),
+        _ => message,
     }
 }
 

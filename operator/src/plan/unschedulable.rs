@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::blocker::Blocker;
 use super::bootstrap::recorded_factors;
 use super::{untried, volumes};
-use crate::crd::{NodeState, UpdateType};
+use crate::crd::{NodeState, NodeStatus, UpdateType};
 use crate::render::compare::parse_quantity;
 use crate::render::names;
 use crate::snapshot::{ObservedPod, Snapshot};
@@ -34,10 +34,11 @@ pub fn blocker(snapshot: &Snapshot) -> Option<Blocker> {
     })
 }
 
-/// Returns the remedy for an unschedulable pod.
+/// Returns the remedy for an unschedulable pod. Anti-affinity is tested first: the scheduler checks
+/// it last, so if it is mentioned, it is the only obstacle on at least one Kubernetes node.
 fn remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
     let delete = names::delete_volume_command(&snapshot.cluster, &pod.name);
-    if pod.is_refused_by_anti_affinity() {
+    if pod.scheduler_message.contains("anti-affinity") {
         let remedy = anti_affinity_remedy(snapshot);
         return match has_spare_volume(snapshot, pod) {
             true => format!(
@@ -100,7 +101,9 @@ fn anti_affinity_remedy(snapshot: &Snapshot) -> String {
         );
     }
     let scheduled = snapshot.pods.values().filter(|pod| pod.exclusive && !pod.kube_node.is_empty());
-    let exclusive: Vec<&str> = scheduled.map(|pod| pod.name.as_str()).collect();
+    // The remedy deletes one of them.
+    let deletable = scheduled.filter(|pod| !snapshot.holds_doomed_volume(pod));
+    let exclusive: Vec<&str> = deletable.map(|pod| pod.name.as_str()).collect();
     if exclusive.is_empty() {
         return "anti-affinity rules of other pods, or spec.podTemplate.spec.affinity, exclude it"
             .to_owned();
@@ -123,19 +126,23 @@ fn anti_affinity_remedy(snapshot: &Snapshot) -> String {
 fn volume_remedy(snapshot: &Snapshot, pod: &ObservedPod) -> String {
     let status = snapshot.cluster.status.as_ref();
     let mut rows = status.into_iter().flat_map(|status| &status.node_statuses);
-    let member = rows.find(|row| row.pod == pod.name && !row.machine.is_empty());
+    let volume = snapshot.volumes.get(&pod.volume);
+    let is_on_volume = |row: &NodeStatus| volume.is_none_or(|volume| volume.uid == row.volume_uid);
+    let member =
+        rows.find(|row| row.pod == pod.name && !row.machine.is_empty() && is_on_volume(row));
     let Some(member) = member else {
-        let volume = snapshot.volumes.get(&pod.volume);
-        if volume.is_some_and(|volume| untried::may_hold_member(snapshot, volume)) {
-            return "its volume may hold a member, and cannot move: bring the Kubernetes node of \
-                    that volume back, or uncordon it"
-                .to_owned();
-        }
-        return format!(
-            "its volume was provisioned where the pod cannot run: use a StorageClass with \
-             volumeBindingMode WaitForFirstConsumer, then delete PVC {} and the pod",
+        let misplaced = format!(
+            "use a StorageClass with volumeBindingMode WaitForFirstConsumer, then delete PVC {} and \
+             the pod",
             pod.volume
         );
+        return match volume.is_some_and(|volume| untried::may_hold_member(snapshot, volume)) {
+            true => format!(
+                "its volume may hold a member, and cannot move: bring its Kubernetes node back, or \
+                 uncordon it; only if the volume is new and empty, {misplaced}"
+            ),
+            false => format!("its volume was provisioned where the pod cannot run: {misplaced}"),
+        };
     };
     let kube_node = &member.machine;
     if snapshot.lost_kube_nodes.as_ref().is_ok_and(|gone| gone.contains_key(&pod.name)) {

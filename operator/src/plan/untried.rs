@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use super::displacement::holds_no_member;
 use super::view::ClusterView;
+use crate::crd::NodeState;
 use crate::planted::{Bug, is_planted};
 use crate::render::names;
 use crate::snapshot::{ObservedPod, ObservedVolume, Snapshot};
@@ -17,7 +18,7 @@ const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// Returns what to do about a PVC that may hold one of the `down` members.
 pub fn advice(snapshot: &Snapshot, view: &ClusterView, down: &BTreeSet<String>) -> Option<String> {
     let is_untried = |volume: &ObservedVolume, pod: Option<&ObservedPod>| {
-        pod.is_none_or(|pod| is_crowded_out(volume, pod) || is_restoring(snapshot, volume, pod))
+        pod.is_none_or(|pod| is_kept_out(volume, pod) || is_restoring(snapshot, volume, pod))
     };
     find(snapshot, view, down, is_untried).filter(|_| !is_planted(Bug::KeepConfirmations))
 }
@@ -31,12 +32,16 @@ pub fn restore_advice(snapshot: &Snapshot, view: &ClusterView) -> Option<String>
     })
 }
 
-/// Whether the PVC has held a member, or was filled from elsewhere and has never run a node.
+/// Whether the PVC of a pending pod may hold a member, as of the last status.
 pub fn may_hold_member(snapshot: &Snapshot, volume: &ObservedVolume) -> bool {
     let mut members = snapshot.member_rows().peekable();
-    volume.annotation(names::NODE_ID).map_or(volume.has_source, |id| {
-        members.peek().is_none() || members.any(|row| row.node_id == id)
-    })
+    let knows_none = members.peek().is_none();
+    match volume.annotation(names::NODE_ID) {
+        Some(id) => knows_none || members.any(|row| row.node_id == id),
+        None => {
+            may_have_data(volume) && (knows_none || members.any(|row| row.state != NodeState::Up))
+        }
+    }
 }
 
 fn find(
@@ -55,18 +60,27 @@ fn find(
     })
 }
 
-/// Whether the volume could be mounted, if other pods of the cluster were not in the way.
-fn is_crowded_out(volume: &ObservedVolume, pod: &ObservedPod) -> bool {
+/// Whether the PVC of a pending pod may have data. An empty one is unbound until its pod is
+/// scheduled, or else its volume was created before a Kubernetes node was selected.
+fn may_have_data(volume: &ObservedVolume) -> bool {
     let is_new =
         volume.annotation(PROVISIONER).is_some() && volume.annotation(SELECTED_NODE).is_none();
-    let may_have_data =
-        volume.annotation(names::NODE_ID).is_some() || !(volume.bound_to.is_empty() || is_new);
-    may_have_data && pod.is_refused_by_anti_affinity()
+    came_with_data(volume) || !(volume.bound_to.is_empty() || is_new)
 }
 
-/// Whether the volume came with data, and this resource has yet to hear which.
+fn came_with_data(volume: &ObservedVolume) -> bool {
+    volume.has_source || volume.annotation(names::NODE_ID).is_some()
+}
+
+/// Whether a volume that may have data waits for its pod to be scheduled. The scheduler's message
+/// does not tell a lost machine from one that is cordoned, or that another pod has taken.
+fn is_kept_out(volume: &ObservedVolume, pod: &ObservedPod) -> bool {
+    pod.kube_node.is_empty() && may_have_data(volume)
+}
+
+/// Whether the volume may have come with data, and this resource has yet to hear which.
 fn is_restoring(snapshot: &Snapshot, volume: &ObservedVolume, pod: &ObservedPod) -> bool {
-    (volume.has_source || volume.annotation(names::NODE_ID).is_some())
+    (came_with_data(volume) || is_kept_out(volume, pod))
         && pod.status().is_none()
         && snapshot.member_rows().all(|row| row.volume_uid != volume.uid)
 }
@@ -78,9 +92,9 @@ fn describe(
     pod: Option<&ObservedPod>,
 ) -> String {
     let (state, remedy) = match pod {
-        None => ("no pod mounts it".to_owned(), "let its pod start".to_owned()),
-        Some(pod) if pod.is_refused_by_anti_affinity() => {
-            (format!("anti-affinity keeps {} pending", pod.name), make_room(snapshot, view))
+        None => ("no pod mounts it".to_owned(), "raise spec.nodes until one does".to_owned()),
+        Some(pod) if pod.kube_node.is_empty() => {
+            (format!("{} is not scheduled", pod.name), make_room(snapshot, view))
         }
         Some(pod) => (format!("{} has not started on it", pod.name), "let it start".to_owned()),
     };
@@ -95,10 +109,11 @@ fn make_room(snapshot: &Snapshot, view: &ClusterView) -> String {
     let empty = view.blank.values().map(|response| response.pod);
     let empty = empty.filter(|pod| holds_no_member(snapshot, view, pod));
     let empty = Vec::from_iter(empty.map(|pod| pod.name.as_str()));
+    let remedy = "bring back, uncordon or add a Kubernetes node that can mount it";
     match empty.is_empty() {
-        true => "add a Kubernetes node that can mount it".to_owned(),
+        true => remedy.to_owned(),
         false => format!(
-            "add a Kubernetes node that can mount it, or move the empty pods out of its way: {}",
+            "{remedy}, or move the empty pods out of its way: {}",
             names::delete_volumes_command(&snapshot.cluster, &empty)
         ),
     }

@@ -117,6 +117,40 @@ async fn restored_volume_whose_machine_an_empty_pod_took_is_not_given_up() {
 }
 
 #[tokio::test]
+async fn volume_on_a_cordoned_machine_is_not_given_up() {
+    let original = TestBench::on_local_disks(3, |_| {}).await;
+    let machines = kube_nodes(&original);
+    let cordon = |bench: &TestBench, is_cordoned: bool| {
+        bench.world.api.with_store(|store| {
+            let key = key("nodes", "", &machines[1]);
+            let mut kube_node = store.get(&key).expect("it exists").clone();
+            kube_node["spec"]["unschedulable"] = json!(is_cordoned);
+            store.replace(&key, kube_node).expect("it was just read");
+        });
+    };
+    let kept = original.fork();
+    cordon(&kept, true);
+    kept.delete("pods", &pod(1));
+    kept.lose_volume(&pod(0));
+    let snapshots = take_snapshots(&original).await;
+    for ordinal in [1, 2] {
+        let machine = &machines[ordinal];
+        restore(&original, &snapshots[ordinal], ordinal, machine, Restore::ReservedVolume);
+    }
+    cordon(&original, true);
+    original.reinstall(|_| {});
+    for bench in [kept, original] {
+        converge(&bench).await;
+        assert_gives_nothing_up(&bench, 1);
+        assert_eq!(bench.message("Degraded").matches("uncordon").count(), 1);
+        assert!(!bench.message("Progressing").contains("was provisioned where"));
+        cordon(&bench, false);
+        converge(&bench).await;
+        assert_healthy(&bench, 3);
+    }
+}
+
+#[tokio::test]
 async fn restored_volume_that_does_not_start_is_given_up_only_with_its_claim() {
     let bench = TestBench::on_local_disks(3, |_| {}).await;
     let machines = kube_nodes(&bench);
@@ -184,7 +218,7 @@ async fn no_loss_is_offered_for_a_volume_that_only_lacks_a_kubernetes_node() {
     bench.world.nodes().moves_stalled = false;
     converge(&bench).await;
     assert_gives_nothing_up(&bench, 1);
-    assert!(bench.message("Degraded").contains("add a Kubernetes node"), "{:#}", bench.status());
+    assert!(bench.message("Degraded").contains("or add a Kubernetes node"), "{:#}", bench.status());
     bench.world.add_kube_node("worker-new");
     converge(&bench).await;
     assert_healthy(&bench, 5);
