@@ -317,6 +317,11 @@ fn observe_pod(pod: &Pod, now: Timestamp) -> ObservedPod {
             .unwrap_or(USUAL_WEIGHT),
         ordinal: ordinal(&pod.name_any()),
         age: pod.creation_timestamp().map_or(Duration::ZERO, |at| since(at.0)),
+        scheduled_for: condition(pod, "PodScheduled")
+            .filter(|scheduled| scheduled.status == "True")
+            .and_then(|scheduled| scheduled.last_transition_time.as_ref())
+            .map_or(Duration::ZERO, |at| since(at.0)),
+        pending: status.and_then(|status| status.phase.as_deref()) == Some("Pending"),
         ready_for: ready.map(|ready| {
             ready.last_transition_time.as_ref().map_or(Duration::ZERO, |at| since(at.0))
         }),

@@ -131,6 +131,10 @@ pub struct ObservedPod {
     pub weight: i32,
     pub ordinal: i32,
     pub age: Duration,
+    /// How long ago the pod was scheduled; zero if it has not been.
+    pub scheduled_for: Duration,
+    /// Whether its phase is `Pending`: a container has never been started.
+    pub pending: bool,
     /// How long the pod has been ready; `None` if it is not ready.
     pub ready_for: Option<Duration>,
     /// Whether the node's container is running.

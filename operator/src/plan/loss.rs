@@ -49,7 +49,7 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> LossPlan {
     let mut down = BTreeSet::from_iter(down);
     if let Some(advice) = untried::advice(snapshot, view, &down) {
         let blocker = Some(Blocker::VolumeNotStarted(advice));
-        return LossPlan { record, blocker, ..LossPlan::default() };
+        return LossPlan { blocker, ..LossPlan::default() };
     }
     let mut record = record.unwrap_or_else(|| new_outage(snapshot));
     down.extend(record.down);

@@ -32,7 +32,7 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> Option<LossPlan> {
     let down = BTreeSet::from_iter(request.lost.iter().map(ToString::to_string));
     let old = loss::outage(snapshot).filter(|old| old.down.iter().all(|id| down.contains(id)));
     if let advice @ Some(_) = untried::advice(snapshot, view, &down) {
-        return Some(LossPlan { record: old.cloned(), advice, ..LossPlan::default() });
+        return Some(LossPlan { advice, ..LossPlan::default() });
     }
     let outage = old.cloned().unwrap_or_else(|| loss::new_outage(snapshot));
     let record = LossStatus { down: down.into_iter().collect(), ..outage };

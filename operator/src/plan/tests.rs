@@ -187,6 +187,8 @@ impl Scenario {
             datacenter: "dc1".to_owned(),
             ordinal: i32::try_from(number).unwrap(),
             age: Duration::from_secs(100),
+            scheduled_for: Duration::from_secs(600),
+            pending: false,
             ready_for: (scenario.ready && scenario.running).then_some(Duration::from_secs(60)),
             running: scenario.running,
             node_ready: scenario.ready && scenario.running,

@@ -1,8 +1,10 @@
 //! Finds *untried* PVCs: those that may hold a member which is down, and have had no chance to start
-//! it. While there is one, no command that gives members up is printed or obeyed. The way out is to
-//! let its pod start, or to delete the PVC, since the one that takes its place is known to be empty.
+//! it. While there is one, no command that gives members up is printed, and an earlier one becomes
+//! void. The way out is to let its pod start, or to delete the PVC, since the one that takes its
+//! place is empty.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::displacement::holds_no_member;
 use super::view::ClusterView;
@@ -14,11 +16,14 @@ use crate::snapshot::{ObservedPod, ObservedVolume, Snapshot};
 /// Kubernetes sets these on a PVC whose volume is created for it, and for a scheduled pod.
 const PROVISIONER: &str = "volume.kubernetes.io/storage-provisioner";
 const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
+/// How long a scheduled pod gets to respond. After that, a new and empty volume whose pod fails must
+/// not hold up a recovery.
+const START_GRACE: Duration = Duration::from_mins(2);
 
 /// Returns what to do about a PVC that may hold one of the `down` members.
 pub fn advice(snapshot: &Snapshot, view: &ClusterView, down: &BTreeSet<String>) -> Option<String> {
     let is_untried = |volume: &ObservedVolume, pod: Option<&ObservedPod>| {
-        pod.is_none_or(|pod| is_kept_out(volume, pod) || is_restoring(snapshot, volume, pod))
+        pod.is_none_or(|pod| is_starting(volume, pod) || is_restoring(snapshot, volume, pod))
     };
     find(snapshot, view, down, is_untried).filter(|_| !is_planted(Bug::KeepConfirmations))
 }
@@ -60,7 +65,7 @@ fn find(
     })
 }
 
-/// Whether the PVC of a pending pod may have data. An empty one is unbound until its pod is
+/// Whether the PVC of a pod that has not started may have data. An empty one is unbound until its pod is
 /// scheduled, or else its volume was created before a Kubernetes node was selected.
 fn may_have_data(volume: &ObservedVolume) -> bool {
     let is_new =
@@ -72,15 +77,16 @@ fn came_with_data(volume: &ObservedVolume) -> bool {
     volume.has_source || volume.annotation(names::NODE_ID).is_some()
 }
 
-/// Whether a volume that may have data waits for its pod to be scheduled. The scheduler's message
-/// does not tell a lost machine from one that is cordoned, or that another pod has taken.
-fn is_kept_out(volume: &ObservedVolume, pod: &ObservedPod) -> bool {
-    pod.kube_node.is_empty() && may_have_data(volume)
+/// Whether a volume that may have data waits for its pod to be scheduled or started. The scheduler's
+/// message does not tell a lost machine from one that is cordoned, or that another pod has taken.
+fn is_starting(volume: &ObservedVolume, pod: &ObservedPod) -> bool {
+    let is_early = pod.scheduled_for < START_GRACE && may_have_data(volume);
+    pod.status().is_none() && (is_early || (pod.pending && came_with_data(volume)))
 }
 
 /// Whether the volume may have come with data, and this resource has yet to hear which.
 fn is_restoring(snapshot: &Snapshot, volume: &ObservedVolume, pod: &ObservedPod) -> bool {
-    (came_with_data(volume) || is_kept_out(volume, pod))
+    (came_with_data(volume) || is_starting(volume, pod))
         && pod.status().is_none()
         && snapshot.member_rows().all(|row| row.volume_uid != volume.uid)
 }

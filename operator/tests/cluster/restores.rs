@@ -1,12 +1,14 @@
 //! Restores of volume snapshots in which a volume is missing, and another has yet to start.
 
+use std::sync::Arc;
+
 use serde_json::{Value, json};
 
 use crate::api::key;
 use crate::moving::{assert_healthy, converge, document, status_and_reason};
 use crate::operator::{NS, TestBench};
 use crate::shapes::crash;
-use crate::world::{bind_volume, text};
+use crate::world::{bind_volume, set_status, text};
 
 /// How a snapshot gets into the claim of a pod.
 #[derive(Clone, Copy, Debug)]
@@ -72,6 +74,15 @@ fn kube_nodes(bench: &TestBench) -> Vec<String> {
     bench.names("pods").iter().map(of).collect()
 }
 
+fn cordon(bench: &TestBench, kube_node: &str, is_cordoned: bool) {
+    bench.world.api.with_store(|store| {
+        let key = key("nodes", "", kube_node);
+        let mut object = store.get(&key).expect("it exists").clone();
+        object["spec"]["unschedulable"] = json!(is_cordoned);
+        store.replace(&key, object).expect("it was just read");
+    });
+}
+
 fn assert_gives_nothing_up(bench: &TestBench, ordinal: usize) {
     for kind in ["Available", "Degraded", "Progressing"] {
         let message = bench.message(kind);
@@ -120,16 +131,8 @@ async fn restored_volume_whose_machine_an_empty_pod_took_is_not_given_up() {
 async fn volume_on_a_cordoned_machine_is_not_given_up() {
     let original = TestBench::on_local_disks(3, |_| {}).await;
     let machines = kube_nodes(&original);
-    let cordon = |bench: &TestBench, is_cordoned: bool| {
-        bench.world.api.with_store(|store| {
-            let key = key("nodes", "", &machines[1]);
-            let mut kube_node = store.get(&key).expect("it exists").clone();
-            kube_node["spec"]["unschedulable"] = json!(is_cordoned);
-            store.replace(&key, kube_node).expect("it was just read");
-        });
-    };
     let kept = original.fork();
-    cordon(&kept, true);
+    cordon(&kept, &machines[1], true);
     kept.delete("pods", &pod(1));
     kept.lose_volume(&pod(0));
     let snapshots = take_snapshots(&original).await;
@@ -137,17 +140,70 @@ async fn volume_on_a_cordoned_machine_is_not_given_up() {
         let machine = &machines[ordinal];
         restore(&original, &snapshots[ordinal], ordinal, machine, Restore::ReservedVolume);
     }
-    cordon(&original, true);
+    cordon(&original, &machines[1], true);
     original.reinstall(|_| {});
     for bench in [kept, original] {
         converge(&bench).await;
         assert_gives_nothing_up(&bench, 1);
         assert_eq!(bench.message("Degraded").matches("uncordon").count(), 1);
         assert!(!bench.message("Progressing").contains("was provisioned where"));
-        cordon(&bench, false);
+        cordon(&bench, &machines[1], false);
         converge(&bench).await;
         assert_healthy(&bench, 3);
     }
+}
+
+#[tokio::test]
+async fn recovery_that_was_withheld_does_not_run_when_the_pods_return() {
+    let bench = TestBench::on_local_disks(3, |_| {}).await;
+    let machines = kube_nodes(&bench);
+    crash(&bench, &["demo-default-1", "demo-default-2"]);
+    converge(&bench).await;
+    let annotation = bench.printed_annotation("Degraded").expect("a command");
+    cordon(&bench, &machines[1], true);
+    bench.delete("pods", &pod(1));
+    converge(&bench).await;
+    bench.annotate(&annotation);
+    cordon(&bench, &machines[1], false);
+    converge(&bench).await;
+    assert!(bench.message("Degraded").contains("annotation is void"), "{:#}", bench.status());
+    assert_eq!(document(&bench).members.len(), 3);
+}
+
+#[tokio::test]
+async fn member_whose_image_is_not_there_yet_is_not_given_up() {
+    let bench = TestBench::formed(|_| {}).await;
+    bench.world.faults().missing_images.insert("kvasir:1.0.0".to_owned());
+    bench.delete("pods", &pod(1));
+    bench.world.settle();
+    let waiting = bench.object("pods", &pod(1)).expect("it exists")["status"].clone();
+    bench.world.faults().missing_images.clear();
+    crash(&bench, &["demo-default-1", "demo-default-2"]);
+    bench.world.settle();
+    let status = |store: &mut _| set_status(store, &key("pods", NS, &pod(1)), waiting);
+    bench.world.api.with_store(status);
+    bench.pass(&mut bench.new_run(None)).await;
+    assert_gives_nothing_up(&bench, 1);
+    assert!(bench.message("Degraded").contains("demo-default-1 has not started"));
+}
+
+#[tokio::test]
+async fn reserved_volume_gets_two_minutes_to_start() {
+    let bench = TestBench::on_local_disks(3, |_| {}).await;
+    let machines = kube_nodes(&bench);
+    let snapshots = take_snapshots(&bench).await;
+    for ordinal in [1, 2] {
+        restore(&bench, &snapshots[ordinal], ordinal, &machines[ordinal], Restore::ReservedVolume);
+    }
+    crash(&bench, &["demo-default-1"]);
+    bench.edit(|spec| spec["hibernated"] = json!(false));
+    // The pods of this world are scheduled at midnight.
+    let mut early = bench.new_run(None);
+    early.operator.clock = Arc::new(|| "2026-01-01T00:01:50Z".parse().expect("a time"));
+    bench.converge(&mut early).await;
+    assert_gives_nothing_up(&bench, 1);
+    converge(&bench).await;
+    assert!(bench.printed_annotation("Degraded").is_some());
 }
 
 #[tokio::test]
