@@ -14,8 +14,9 @@ use kvasir_core::id::NodeId;
 use super::blocker::Blocker;
 use super::bootstrap::pod_target;
 use super::step::Step;
+use super::untried::{self, Untried};
 use super::view::ClusterView;
-use super::{confirmation, moves, untried};
+use super::{confirmation, moves};
 use crate::crd::LossStatus;
 use crate::planted::{Bug, is_planted};
 use crate::render::names;
@@ -47,9 +48,9 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> LossPlan {
     let down = view.members().filter(|row| at_stake.nodes.contains(&row.id));
     let down = down.filter(|row| !row.liveness.is_up()).map(|row| row.id.to_string());
     let mut down = BTreeSet::from_iter(down);
-    if let Some(advice) = untried::advice(snapshot, view, &down) {
+    if let Some(Untried { advice, has_data }) = untried::claim(snapshot, view, &down) {
         let blocker = Some(Blocker::VolumeNotStarted(advice));
-        return LossPlan { blocker, ..LossPlan::default() };
+        return LossPlan { record: record.filter(|_| !has_data), blocker, ..LossPlan::default() };
     }
     let mut record = record.unwrap_or_else(|| new_outage(snapshot));
     down.extend(record.down);

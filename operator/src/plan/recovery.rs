@@ -12,8 +12,9 @@ use kvasir_admin_api::{RecoverRequest, Status};
 use super::bootstrap::pod_target;
 use super::loss::{self, LossPlan};
 use super::step::Step;
+use super::untried::{self, Untried};
 use super::view::ClusterView;
-use super::{confirmation, doomed, shape, untried};
+use super::{confirmation, doomed, shape};
 use crate::crd::LossStatus;
 use crate::render::names;
 use crate::snapshot::Snapshot;
@@ -31,8 +32,9 @@ pub fn plan(snapshot: &Snapshot, view: &ClusterView) -> Option<LossPlan> {
     }
     let down = BTreeSet::from_iter(request.lost.iter().map(ToString::to_string));
     let old = loss::outage(snapshot).filter(|old| old.down.iter().all(|id| down.contains(id)));
-    if let advice @ Some(_) = untried::advice(snapshot, view, &down) {
-        return Some(LossPlan { advice, ..LossPlan::default() });
+    if let Some(Untried { advice, has_data }) = untried::claim(snapshot, view, &down) {
+        let record = old.cloned().filter(|_| !has_data);
+        return Some(LossPlan { record, advice: Some(advice), ..LossPlan::default() });
     }
     let outage = old.cloned().unwrap_or_else(|| loss::new_outage(snapshot));
     let record = LossStatus { down: down.into_iter().collect(), ..outage };

@@ -1,7 +1,6 @@
 //! Finds *untried* PVCs: those that may hold a member which is down, and have had no chance to start
-//! it. While there is one, no command that gives members up is printed, and an earlier one becomes
-//! void. The way out is to let its pod start, or to delete the PVC, since the one that takes its
-//! place is empty.
+//! it. While there is one, no command that gives members up is printed or obeyed. The way out is to
+//! let its pod start, or to delete the PVC, since the one that takes its place is empty.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,8 +19,15 @@ const SELECTED_NODE: &str = "volume.kubernetes.io/selected-node";
 /// not hold up a recovery.
 const START_GRACE: Duration = Duration::from_mins(2);
 
-/// Returns what to do about a PVC that may hold one of the `down` members.
-pub fn advice(snapshot: &Snapshot, view: &ClusterView, down: &BTreeSet<String>) -> Option<String> {
+pub struct Untried {
+    pub advice: String,
+    /// Whether it is known to have data, which voids an earlier command. Otherwise it is most
+    /// likely the successor of a deleted PVC, and the command only waits for its pod.
+    pub has_data: bool,
+}
+
+/// Returns a PVC that may hold one of the `down` members.
+pub fn claim(snapshot: &Snapshot, view: &ClusterView, down: &BTreeSet<String>) -> Option<Untried> {
     let is_untried = |volume: &ObservedVolume, pod: Option<&ObservedPod>| {
         pod.is_none_or(|pod| is_starting(volume, pod) || is_restoring(snapshot, volume, pod))
     };
@@ -35,6 +41,7 @@ pub fn restore_advice(snapshot: &Snapshot, view: &ClusterView) -> Option<String>
     find(snapshot, view, &down.collect(), |volume, pod| {
         pod.is_some_and(|pod| is_restoring(snapshot, volume, pod))
     })
+    .map(|untried| untried.advice)
 }
 
 /// Whether the PVC of a pending pod may hold a member, as of the last status.
@@ -54,15 +61,18 @@ fn find(
     view: &ClusterView,
     down: &BTreeSet<String>,
     is_untried: impl Fn(&ObservedVolume, Option<&ObservedPod>) -> bool,
-) -> Option<String> {
-    let mut candidates = snapshot.volumes.values().filter(|volume| {
+) -> Option<Untried> {
+    let candidates = snapshot.volumes.values().filter(|volume| {
         !volume.deleting
             && volume.annotation(names::NODE_ID).map_or(!down.is_empty(), |id| down.contains(id))
     });
-    candidates.find_map(|volume| {
+    let untried = candidates.filter_map(|volume| {
         let pod = snapshot.pods.values().find(|pod| pod.volume == volume.name);
-        is_untried(volume, pod).then(|| describe(snapshot, view, &volume.name, pod))
-    })
+        is_untried(volume, pod).then_some((volume, pod))
+    });
+    let (volume, pod) = untried.min_by_key(|(volume, _)| !came_with_data(volume))?;
+    let advice = describe(snapshot, view, &volume.name, pod);
+    Some(Untried { advice, has_data: came_with_data(volume) })
 }
 
 /// Whether the PVC of a pod that has not started may have data. An empty one is unbound until its pod is

@@ -207,6 +207,24 @@ async fn reserved_volume_gets_two_minutes_to_start() {
 }
 
 #[tokio::test]
+async fn recovery_stays_valid_while_the_successors_of_deleted_claims_start() {
+    let bench = TestBench::on_local_disks(3, |_| {}).await;
+    crash(&bench, &["demo-default-1", "demo-default-2"]);
+    converge(&bench).await;
+    let annotation = bench.printed_annotation("Degraded").expect("a command");
+    [1, 2].into_iter().for_each(|ordinal| bench.lose_volume(&pod(ordinal)));
+    bench.world.settle();
+    let mut early = bench.new_run(None);
+    early.operator.clock = Arc::new(|| "2026-01-01T00:00:10Z".parse().expect("a time"));
+    bench.converge(&mut early).await;
+    assert_eq!(bench.printed_annotation("Degraded"), None);
+    bench.annotate(&annotation);
+    crash(&bench, &[]);
+    converge(&bench).await;
+    assert_healthy(&bench, 3);
+}
+
+#[tokio::test]
 async fn restored_volume_that_does_not_start_is_given_up_only_with_its_claim() {
     let bench = TestBench::on_local_disks(3, |_| {}).await;
     let machines = kube_nodes(&bench);
