@@ -77,6 +77,8 @@ pub enum Bug {
     SloppyRedis,
     /// Commands such as `INCR` merge under a lease, although their database is not at local levels.
     MergeUnderLease,
+    /// No space is set aside for the cluster document, and a node that cannot store it stays ready.
+    DocumentNeedsFreeSpace,
 }
 
 /// The planted bug and disabled repair mechanisms of a test, if any.

@@ -63,23 +63,24 @@ impl SmallFiles {
 
     /// Returns the volume's free and total space, if the disk reports them.
     pub async fn space(&self) -> Option<Space> {
-        let (sender, receiver) = oneshot::channel();
         let (disk, dir) = (self.disk.clone(), self.dir.clone());
-        let job = move || {
-            let _ = sender.send(disk.space(&dir).ok());
-        };
-        self.maintenance.submit(Lane::Meta, Box::new(job));
-        receiver.await.ok().flatten()
+        self.run(move || disk.space(&dir)).await?.ok()
+    }
+
+    /// Runs a job that blocks on the disk. Returns `None` if the node is stopping.
+    pub async fn run<T: Send + 'static>(
+        &self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        let (sender, receiver) = oneshot::channel();
+        self.maintenance.submit(Lane::Meta, Box::new(move || drop(sender.send(job()))));
+        receiver.await.ok()
     }
 
     /// Replaces a file. On success, the new content is durable.
     pub async fn replace(&self, name: &str, content: Vec<u8>) -> Result<(), SmallFileError> {
-        let (sender, receiver) = oneshot::channel();
         let (disk, path, version) = (self.disk.clone(), self.dir.join(name), self.version);
-        let job = move || {
-            drop(sender.send(meta::replace_versioned(disk.as_ref(), &path, version, &content)));
-        };
-        self.maintenance.submit(Lane::Meta, Box::new(job));
-        Ok(receiver.await.map_err(|_| SmallFileError::Stopping)??)
+        let job = move || meta::replace_versioned(disk.as_ref(), &path, version, &content);
+        Ok(self.run(job).await.ok_or(SmallFileError::Stopping)??)
     }
 }

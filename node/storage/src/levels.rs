@@ -334,6 +334,20 @@ impl Levels {
         self.runs_where((&[], None), ReadMode::Blocking, |file| ids.contains(&file.id()))
     }
 
+    /// Returns the runs of the newer tables outside `except` that overlap `file`, from its first key.
+    pub(crate) fn runs_above(
+        &self,
+        file: &TableFile,
+        except: &BTreeSet<TableId>,
+    ) -> Result<Vec<Run>, TableError> {
+        let TableMeta { first, last, .. } = file.meta();
+        let above =
+            self.all().take_while(|other| other.id() != file.id()).map(|other| other.meta());
+        let above = above.filter(|meta| meta.overlaps(first, last) && !except.contains(&meta.id));
+        let ids: BTreeSet<TableId> = above.map(|meta| meta.id).collect();
+        self.runs_where((first, None), ReadMode::Blocking, |other| ids.contains(&other.meta().id))
+    }
+
     fn runs_where(
         &self,
         (from, to): (&[u8], Option<&[u8]>),

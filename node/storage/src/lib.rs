@@ -36,6 +36,7 @@ mod striped;
 mod table;
 pub mod ticket;
 mod version;
+pub mod volume;
 
 pub use decoded::{Decoded, DecodedStats, Edit, Stored};
 pub use disk::{AppendFile, DirLock, Disk, MemoryDisk, RandomRead, RealDisk, Space};
@@ -46,8 +47,9 @@ pub use observer::{NoObserver, Observer};
 pub use options::StoreOptions;
 pub use stats::StoreStats;
 pub use store::{
-    Applied, Change, Checkpoint, Chunk, Durability, Interrupted, LostRange, Recovery, Salvaged,
-    Snapshot, Store, SweepEntry, Sweeper, Swept, salvage,
+    Applied, Change, Checkpoint, Chunk, Durability, Interrupted, LostRange, Recovery, Room,
+    Salvaged, Snapshot, Store, SweepEntry, Sweeper, Swept, salvage,
 };
 pub use table::Compression;
 pub use ticket::{Abandon, Completer, Ticket};
+pub use volume::Volume;

@@ -10,6 +10,11 @@ pub const LEVELS: usize = 7;
 /// The read-ahead per table in a scan or compaction.
 pub(crate) const READ_AHEAD_BYTES: usize = 256 << 10;
 
+/// A memtable, a log segment or a table takes at most the volume's size divided by this.
+const VOLUME_DIVISOR: u64 = 64;
+/// They are not made smaller than this for the volume's sake.
+const FITTED_MIN_BYTES: u64 = 256 << 10;
+
 /// Options of one store. Sizes in bytes, times in milliseconds.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StoreOptions {
@@ -92,6 +97,22 @@ impl StoreOptions {
             waiting_updates_max: 4_096,
             waiting_reads_max: 4_096,
             draw: file_numbers::random_bits(),
+        }
+    }
+
+    /// Lowers the sizes for a volume of `total` bytes, so that the flush and the rewrite that free
+    /// space fit into its [reserve](crate::volume). The defaults stay as they are from 2 GiB on.
+    #[must_use]
+    pub fn fitted_to_volume(self, total: u64) -> Self {
+        let file_bytes = (total / VOLUME_DIVISOR).max(FITTED_MIN_BYTES);
+        let memory_bytes = usize::try_from(file_bytes).unwrap_or(usize::MAX);
+        Self {
+            memtable_bytes: self.memtable_bytes.min(memory_bytes),
+            log_buffer_bytes: self.log_buffer_bytes.min(memory_bytes),
+            log_segment_bytes: self.log_segment_bytes.min(file_bytes),
+            table_bytes: self.table_bytes.min(file_bytes),
+            level1_bytes: self.level1_bytes.min(file_bytes * self.level0_tables as u64),
+            ..self
         }
     }
 

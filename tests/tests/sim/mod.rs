@@ -25,6 +25,7 @@ mod database;
 mod datacenters;
 mod deadlines;
 mod diagnosis;
+mod disk_reserve;
 mod disks;
 mod documents;
 mod exact_databases;

@@ -74,6 +74,7 @@ const STORAGE: &[ImportRule] = &[
     ("options", &["error", "file_numbers", "table"]),
     ("merge", &["error", "table", "version"]),
     ("manifest", &["error", "disk", "meta", "options", "envelope", "spans"]),
+    ("volume", &["disk", "locks", "meta"]),
     ("obsolete", &["disk", "locks", "stats"]),
     (
         "levels",

@@ -153,6 +153,7 @@ pub(super) async fn handle_message(
 /// Adopts a chosen document. Returns whether this node has now applied it or a newer one.
 pub(super) async fn adopt(control: &Control, document: SealedDocument) -> bool {
     let epoch = document.epoch;
+    let _pending = control.pending_documents.begin(epoch);
     let mut acceptor = control.acceptor.lock().await;
     drop_void_vote(control, &mut acceptor);
     let step = acceptor.adopt(document);

@@ -20,6 +20,7 @@ use super::identity::Identity;
 use super::isolation::Isolation;
 use super::location::Relocation;
 use super::not_serving::NotServingReason;
+use super::pending_documents::PendingDocuments;
 use super::stale_data::StaleData;
 use super::tenures::Tenures;
 use super::timekeeping::Timekeeping;
@@ -83,6 +84,7 @@ pub struct Control {
     pub boot_raised: Cell<bool>,
     /// Set if the node must stop because its votes could not be stored.
     pub failed: RefCell<Option<String>>,
+    pub pending_documents: PendingDocuments,
     pub document_applied: tokio::sync::Notify,
     /// The minimum time between two reclaim generations of this node.
     pub generation_interval: std::time::Duration,
@@ -149,15 +151,6 @@ impl Control {
         self.lacks_time() && self.timekeeping.borrow().is_disputed
     }
 
-    /// Records the volume's free space. Runs every second, and while a full disk blocks a write.
-    pub(super) async fn update_free_space(&self) {
-        let space = self.files.space().await;
-        self.disk_free.set(space.map(|space| space.free));
-        if let Some(space) = space {
-            self.replica.disk_reserve().update(space);
-        }
-    }
-
     /// Replaces a small file that the node cannot do without. Returns false if the node must stop.
     pub(super) async fn replace_file(&self, file: &str, content: Vec<u8>) -> bool {
         self.replace_in(&self.files, file, content).await
@@ -172,12 +165,15 @@ impl Control {
     ) -> bool {
         loop {
             match files.replace(file, content.clone()).await {
-                Ok(()) => return true,
+                Ok(()) => {
+                    self.pending_documents.set_failure(None);
+                    return true;
+                }
                 // The old content is intact, and no vote or mark is sent until there is space.
                 Err(SmallFileError::Io(error)) if error.is_full() => {
                     tracing::warn!(%error, "no disk space for consensus votes and rollback marks; this member \
                          cannot vote until space is freed");
-                    self.update_free_space().await;
+                    self.pending_documents.set_failure(Some(error.to_string()));
                     tokio::time::sleep(DISK_FULL_RETRY_DELAY).await;
                 }
                 Err(error) => {

@@ -77,10 +77,16 @@ pub enum NotServingReason {
          node, without a hold, until `kvasir status` shows level 9"
     )]
     LevelTooLow,
+    /// The node has received a newer cluster document and cannot store it. Clears when it can.
+    #[error(
+        "this node cannot store the cluster document of epoch {epoch}: {cause}. try: use another \
+         node, and free space on this one's volume, expand it or repair it"
+    )]
+    DocumentNotStored { epoch: u64, cause: String },
 }
 
 impl NotServingReason {
-    pub const CODES: [&'static str; 9] = [
+    pub const CODES: [&'static str; 10] = [
         "twin",
         "put_back",
         "other_cluster",
@@ -90,6 +96,7 @@ impl NotServingReason {
         "given_up",
         "clocks_disagree",
         "level_too_low",
+        "document_not_stored",
     ];
 
     /// Returns a stable label for metrics.
@@ -104,13 +111,14 @@ impl NotServingReason {
             Self::GivenUp => 6,
             Self::ClocksDisagree => 7,
             Self::LevelTooLow => 8,
+            Self::DocumentNotStored { .. } => 9,
         };
         Self::CODES[number]
     }
 
     /// Returns the reason to gossip, if any. The other reasons need none, because peers ignore a
     /// duplicate process and a node of another cluster, and startup and the raise after it
-    /// end within seconds.
+    /// end within seconds. A node that lacks a document gossips its old epoch and its full disk.
     pub fn to_gossip(&self) -> Option<NotServingCause> {
         match self {
             Self::RolledBack(_) => Some(NotServingCause::NeedsRebuild),
@@ -120,6 +128,7 @@ impl NotServingReason {
             | Self::OtherCluster { .. }
             | Self::Starting
             | Self::LevelTooLow
+            | Self::DocumentNotStored { .. }
             | Self::NoGeneration => None,
         }
     }

@@ -69,7 +69,6 @@ pub(super) async fn run(control: Rc<Control>) {
         }
         let epoch = control.views.load().epoch();
         advance_mark(&control).await;
-        control.update_free_space().await;
         let readiness = control.acceptor.lock().await.readiness();
         let next_round = Instant::now() + QUERY_INTERVAL;
         match readiness {

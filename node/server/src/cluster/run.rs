@@ -7,13 +7,14 @@ use bytes::Bytes;
 use super::control::Control;
 use super::handle::{ControlInbox, ControlRequest};
 use super::{
-    ballots, buckets, cleanup, clear, driver, feature_level, generations, gossip, new_location,
-    publish, rebuilds, rollback_marks, seeds, serving_status, survivor, time,
+    ballots, buckets, cleanup, clear, driver, feature_level, free_space, generations, gossip,
+    new_location, publish, rebuilds, rollback_marks, seeds, serving_status, survivor, time,
 };
 use crate::peer::{Refusal, Reply, Request};
 
 /// Runs until the inbox closes or the node must stop.
 pub async fn run(control: Rc<Control>, mut inbox: ControlInbox) {
+    tokio::task::spawn_local(free_space::run(control.clone()));
     ballots::restore(&control).await;
     publish::publish(&control);
     tokio::task::spawn_local(seeds::run(control.clone()));

@@ -4,6 +4,7 @@ use kvasir_core::ring::{Document, FeatureLevel};
 
 use super::control::Control;
 use super::not_serving::NotServingReason;
+use crate::planted::{Bug, is_planted};
 
 /// Returns why this node is not serving data, or `None` if it serves or is in no cluster yet.
 pub fn not_serving_reason(control: &Control) -> Option<NotServingReason> {
@@ -52,6 +53,10 @@ pub fn node_wide_reason(control: &Control) -> Option<NotServingReason> {
         .or_else(|| control.is_time_disputed().then_some(NotServingReason::ClocksDisagree))
         .or_else(|| {
             (control.replica.generation().current() == 0).then_some(NotServingReason::NoGeneration)
+        })
+        .or_else(|| {
+            let overdue = control.pending_documents.overdue(document.epoch);
+            overdue.filter(|_| !is_planted(Bug::DocumentNeedsFreeSpace))
         })
 }
 

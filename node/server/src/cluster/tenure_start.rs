@@ -61,7 +61,9 @@ pub(super) async fn drop_ranges(
                 return false;
             }
             tracing::warn!(%error, "cannot drop stale data yet");
+            control.pending_documents.set_failure(Some(error.to_string()));
             tokio::time::sleep(DISK_FULL_RETRY_INTERVAL).await;
+            control.pending_documents.set_failure(None);
         }
     }
     true

@@ -11,6 +11,7 @@ use kvasir_core::version::{Ballot, Record, SiblingSet};
 use kvasir_storage::{Applied, Durability, OpenError, Stored, TableKey};
 
 use super::cached::{CachedKey, OldRecord};
+use super::disk_space::adds_data;
 use super::error::LocalError;
 use super::local::{Replica, into_edit, merge_into};
 use super::lookup::LocalRecord;
@@ -92,6 +93,7 @@ impl Acceptor {
         let (dots, own_generation) =
             (replica.dot_allocator().clone(), replica.generation().clone());
         let bucket_incarnation = replica.incarnation(key.bucket());
+        let owned = replica.clone();
         let accept = move |old: OldRecord<'_>| {
             if !own_generation.accepts(generation) {
                 return Err(Refusal::OldGeneration { generation: own_generation.current() });
@@ -112,7 +114,10 @@ impl Acceptor {
             }
             vote(old)?;
             let (record, changed) = merge_into(old, &dots, (&set, None))?;
-            Ok((changed.then(|| old.replace_with(&record)), ()))
+            let is_new =
+                || set.proposal().is_some_and(|new| adds_data(new) && !old.has_values_of(new));
+            let edit = changed.then(|| owned.disk_reserve().admit_record((old, &record), is_new));
+            Ok((edit.transpose()?, ()))
         };
         let voted =
             replica.store().edit(key, Durability::Group, is_costly, move |bytes, cached| {

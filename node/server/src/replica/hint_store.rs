@@ -30,6 +30,7 @@ use kvasir_core::version::{Outranked, Record, SiblingSet};
 use kvasir_storage::{Applied, Change, Snapshot, Store, TableKey};
 
 use super::cached::OldRecord;
+use super::disk_space::adds_data;
 use super::error::LocalError;
 use super::hint_usage::{HintRange, HintUsage};
 use super::local::{Replica, engine_durability, merge_into};
@@ -210,6 +211,7 @@ impl HintStore {
         durability: Durability,
     ) -> Result<Applied<Option<Outranked>>, LocalError> {
         self.owned.disk_reserve().check_set(&delta)?;
+        self.owned.disk_reserve().admit(delta.stored_bytes(), || adds_data(&delta))?;
         self.owned.observe(&delta);
         let dots = self.owned.dot_allocator().clone();
         let merge = move |old: OldRecord<'_>| {

@@ -16,7 +16,7 @@ use kvasir_storage::{Applied, Change, Edit, Store, TableKey, Ticket, WriteError}
 use super::cached::{CachedKey, INLINE_MAX_BYTES, OldRecord};
 use super::cluster_clock::ClusterClock;
 use super::collections::Collections;
-use super::disk_space::DiskReserve;
+use super::disk_space::{DiskReserve, adds_data};
 use super::error::LocalError;
 use super::generation::Generation;
 
@@ -83,10 +83,10 @@ impl Replica {
         }
     }
 
-    /// Reserves `bytes` of the volume for deletes.
+    /// Sets what decides when the disk is full.
     #[must_use]
-    pub fn with_reserve(self, bytes: u64) -> Self {
-        Self { disk_reserve: Arc::new(DiskReserve::new(bytes)), ..self }
+    pub fn with_reserve(self, reserve: DiskReserve) -> Self {
+        Self { disk_reserve: Arc::new(reserve), ..self }
     }
 
     #[must_use]
@@ -303,10 +303,13 @@ impl Replica {
         let (dots, large_bytes) =
             (self.dot_allocator.clone(), Some(self.collections.large_bytes()));
         let is_costly = timestamped.0.is_costly();
+        let (disk_reserve, adds_data) =
+            (self.disk_reserve.clone(), timestamped.0.writes.adds_data());
         Ok(self.store.edit(key, engine_durability(durability), is_costly, move |bytes, cached| {
             let old = OldRecord { bytes, cached: cached.as_deref() };
-            let store = |record: &Record| Some(old.replace_with(record));
-            into_edit(apply_intent(old, &dots, timestamped, (limit, large_bytes), store))
+            let store = |record: &Record| disk_reserve.admit_record((old, record), || adds_data);
+            let applied = apply_intent(old, &dots, timestamped, (limit, large_bytes), store);
+            into_edit(applied.and_then(|(edit, write)| Ok((Some(edit?), write))))
         }))
     }
 
@@ -389,7 +392,9 @@ impl Replica {
             {
                 return Err(error);
             }
-            let edit = changed.then(|| old.replace_with(&record));
+            let is_new = || adds_data(&delta) && !old.has_values_of(&delta);
+            let edit =
+                changed.then(|| disk_reserve.admit_record((old, &record), is_new)).transpose()?;
             old.cached.inspect(|cached| cached.collection.remember(&delta));
             Ok((edit, make_result(&record.set, &delta, changed)))
         };

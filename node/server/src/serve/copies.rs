@@ -11,6 +11,7 @@ use rand::rngs::SmallRng;
 use tokio::time::{Instant, timeout_at};
 
 use super::node::{self, StartError};
+use super::volume;
 use crate::cluster::installation::{self, Installation};
 use crate::cluster::location::{self, PossibleCopy, Relocation, VolumeLocation};
 use crate::cluster::{feature_level, identity, seeds, survivor};
@@ -47,7 +48,8 @@ pub(super) async fn check(
     origin: &VolumeOrigin,
 ) -> Result<Option<Relocation>, StartError> {
     let dir = &config.node.data_dir;
-    let files = node::data_directory(dir, world)?;
+    let (world, _) = &volume::open(config, world);
+    let files = volume::data_directory(dir, world)?;
     let _lock = lock_store(&*world.disk, &dir.join("store"))?;
     let last = location::load(&files);
     let clone_name = origin.clone_name.clone().or(last.clone().and_then(|last| last.clone_name));

@@ -22,9 +22,11 @@ pub mod net;
 pub mod node;
 mod packing;
 pub mod parent_watch;
+mod start_error;
 mod stopped;
 mod tls;
 mod upgrade;
+mod volume;
 
 use std::process::ExitCode;
 use std::rc::Rc;

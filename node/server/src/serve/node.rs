@@ -2,7 +2,6 @@
 //! [`control`] for the control thread's state, and [`Worker::bind`] for each worker.
 
 use std::cell::{Cell, RefCell};
-use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,22 +12,23 @@ use kvasir_core::hinted_handoff::{ByteCap, ByteRateLimiter};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Handovers;
 use kvasir_core::version::DotAllocator;
-use kvasir_storage::meta::TEMPORARY_SUFFIX;
-use kvasir_storage::{Disk, NoObserver, OpenError, Store};
+use kvasir_storage::{NoObserver, Store, Volume};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::{Mutex, watch};
 use tokio::time::Instant;
 
-use super::{access_file, background, memory, packing, upgrade};
+pub use super::start_error::StartError;
+use super::volume::{FAILURES_FILE, data_directory};
+use super::{access_file, background, memory, packing, upgrade, volume};
 use crate::background::{AntiEntropyState, streaming};
 use crate::backpressure::Pressure;
 use crate::cluster::ControlInbox;
 use crate::cluster::discovery::Discovery;
 use crate::cluster::stale_data::{StaleData, StaleMarker};
 use crate::cluster::tenures::Tenures;
-use crate::cluster::{Control, ControlHandle, IdentityError, generations, identity, time};
-use crate::config::{AccessConfig, Config, ConfigError, OpenPorts};
+use crate::cluster::{Control, ControlHandle, generations, identity, time};
+use crate::config::{AccessConfig, Config};
 use crate::coordinator;
 use crate::diagnosis::hot_keys::KeySampler;
 use crate::diagnosis::slow_log::SlowLog;
@@ -36,7 +36,7 @@ use crate::edge::accept::ListenerAdapter;
 use crate::edge::access::Access;
 use crate::edge::access::failures::Port as ClientPort;
 use crate::edge::admin::node::{inspect, report, top};
-use crate::edge::bounds::{self, TooFewFiles};
+use crate::edge::bounds;
 use crate::edge::drain::Drain;
 use crate::edge::http::api::Api;
 use crate::edge::http::gateway::{self, Gateway};
@@ -53,13 +53,14 @@ use crate::peer::{Hello, LocalHello, PeerListener, Peers};
 use crate::peer_service::{Inspector, PeerService};
 use crate::planted::{Bug, is_planted};
 use crate::pubsub::{Broker, Hub};
+use crate::replica::disk_space::DiskReserve;
 use crate::replica::{
     Acceptor, ClusterView, HintStore, MerkleIndex, MoveTracker, Observers, ReclaimOwner, Replica,
-    SharedView, UsageTracker, Watches, acceptor,
+    SharedView, UsageTracker, Watches,
 };
 use crate::shared::NodeContext;
 use crate::small_files::SmallFiles;
-use crate::tls::{self, TlsError};
+use crate::tls;
 use crate::world::World;
 
 /// State that only the control thread needs.
@@ -73,54 +74,6 @@ pub struct ControlParts {
     handovers: Handovers,
 }
 
-/// The reason a node did not start. The volume is unchanged, except for a higher boot number.
-#[derive(Debug, thiserror::Error)]
-pub enum StartError {
-    #[error("{0}")]
-    Store(#[from] OpenError),
-    #[error("{0}")]
-    Identity(#[from] IdentityError),
-    #[error(
-        "cannot create {path}: {error}. try: --set node.data_dir=DIR, with a directory that this \
-         user can write to"
-    )]
-    Directory { path: String, error: std::io::Error },
-    /// The data directory contains a file that this node did not write and would overwrite.
-    #[error(
-        "{0} was not written by this node, which needs that path. try: an empty directory as \
-         node.data_dir"
-    )]
-    ForeignFile(String),
-    #[error("{0}")]
-    Tls(#[from] TlsError),
-    #[error("{0}")]
-    OpenPorts(#[from] OpenPorts),
-    #[error(
-        "cannot listen on {address}: {error}. try: another port, or stop the process that uses it"
-    )]
-    Listen { address: String, error: std::io::Error },
-    #[error("{0}")]
-    Upgrade(#[from] upgrade::SkippedUpgrade),
-    #[error("{0}")]
-    Copy(#[from] crate::cluster::location::PossibleCopy),
-    #[error("--single-node: {0}")]
-    SingleNode(String),
-    #[error("gossip: {0}")]
-    Gossip(String),
-    #[error("admin.token_file {path}: {reason}")]
-    Token { path: String, reason: String },
-    #[error("access.file {0}")]
-    Access(#[from] ConfigError),
-    #[error("{0}")]
-    Descriptors(#[from] TooFewFiles),
-    #[error("cannot get random bytes: {0}")]
-    Randomness(String),
-    #[error("cannot install signal handlers: {0}")]
-    Signals(String),
-    #[error("cannot start a thread: {0}")]
-    Thread(String),
-}
-
 /// Opens the volume, blocking on the disk.
 pub fn open(
     config: Arc<Config>,
@@ -128,6 +81,7 @@ pub fn open(
     drain: watch::Receiver<bool>,
 ) -> Result<(Arc<NodeContext>, ControlParts), StartError> {
     let (dir, access) = (&config.node.data_dir, access(&config.access)?);
+    let (world, volume) = &volume::open(&config, world);
     let files = data_directory(dir, world)?;
     identity::detect_lost_store(&files, &*world.disk, &dir.join("store"))?;
     migrate::shut_out_older_versions(&*world.disk, &dir.join(identity::FILE), &dir.join("store"))?;
@@ -136,7 +90,7 @@ pub fn open(
     let merkle = Arc::new(MerkleIndex::new(repair.enabled, repair.tree_bits, secret));
     let (usage, watches) = (Arc::new(UsageTracker::default()), Arc::new(Watches::default()));
     let observers = Arc::new(Observers(merkle.clone(), usage.clone(), watches.clone()));
-    let options = config.storage.options(dir.join("store"));
+    let options = volume::fit(config.storage.options(dir.join("store")), world);
     // The store locks the directory, so no other process uses it from here on.
     let store = Store::open(options, world.disk.clone(), world.maintenance.clone(), observers)?;
     let hint_store = open_hint_store(&config, world)?;
@@ -148,7 +102,7 @@ pub fn open(
     let (control, inbox) = ControlHandle::new();
     let repairs = Arc::new(AntiEntropyState::new(repair.interval.as_millis(), merkle.clone()));
     let replica = Replica::new((store, merkle), dots, world.clock.clone()).with_usage(usage);
-    let replica = Arc::new(configure_replica(replica, &config));
+    let replica = Arc::new(configure_replica(replica, &config, volume));
     replica.generation().restore(generation);
     replica.clock().raise_fences(time::load_fences(&files)?);
     let fallbacks = ByteCap { max_bytes: config.handoff.standins_max_bytes.0 };
@@ -193,16 +147,17 @@ pub fn open(
     Ok((Arc::new(shared), parts))
 }
 
-fn configure_replica(replica: Replica, config: &Config) -> Replica {
+fn configure_replica(replica: Replica, config: &Config, volume: &Volume) -> Replica {
     let redis = &config.redis;
     replica
         .with_collections(redis.large_collection_bytes.bytes(), redis.collection_cache_bytes())
         .with_expired_retention(config.reclaim.min_age.as_millis())
-        .with_reserve(config.storage.reserve.0)
+        .with_reserve(DiskReserve::new(config.storage.reserve.0).on(volume.clone()))
 }
 
 fn open_hint_store(config: &Config, world: &World) -> Result<Arc<Store>, StartError> {
     let options = config.handoff.options(config.node.data_dir.join("standins"), &config.storage);
+    let options = volume::fit(options, world);
     Ok(Store::open(options, world.disk.clone(), world.maintenance.clone(), Arc::new(NoObserver))?)
 }
 
@@ -221,44 +176,12 @@ fn open_serial_state(
     Ok(Arc::new(coordinator::SerialState::new(acceptor, random, config.reclaim.min_age.0)))
 }
 
-pub(super) fn data_directory(dir: &Path, world: &World) -> Result<SmallFiles, StartError> {
-    // Sync the parent too, because a crash that loses the directory would lose the node's identity.
-    let parent = dir.parent().unwrap_or(Path::new(""));
-    let created = world.disk.create_dir(dir).and_then(|()| world.disk.sync_dir(parent));
-    created.map_err(|error| StartError::Directory { path: dir.display().to_string(), error })?;
-    let files = SmallFiles::new(world.disk.clone(), world.maintenance.clone(), dir);
-    refuse_foreign_files(&files, &*world.disk, dir)?;
-    Ok(files)
-}
-
-/// Refuses a first start in a directory where the node would overwrite an unrelated file.
-fn refuse_foreign_files(files: &SmallFiles, disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
-    let names = |dir: &Path| disk.list(dir).unwrap_or_default();
-    // A node creates its store before the files below, so this is not a first start if the store or
-    // the member file exists.
-    if names(&dir.join("store")).iter().any(|name| name == "LOCK")
-        || files.load(identity::FILE).is_ok_and(|member| member.is_some())
-    {
-        return Ok(());
-    }
-    let is_needed = |name: &str| {
-        [FAILURES_FILE, streaming::FILE, acceptor::FILE].contains(&name)
-            || identity::FILES.contains(&name)
-    };
-    match names(dir).iter().find(|name| is_needed(name.trim_end_matches(TEMPORARY_SUFFIX))) {
-        Some(name) => Err(StartError::ForeignFile(dir.join(name).display().to_string())),
-        None => Ok(()),
-    }
-}
-
 fn access(config: &AccessConfig) -> Result<Access, StartError> {
     let rules = config.file.as_deref().map(access_file::load_rules).transpose()?;
     Ok(Access::new(config.trust_loopback, rules, config.allow_plain))
 }
 
-/// Counts disk failures. It is on disk because a failure stops the node before a metrics scrape.
-const FAILURES_FILE: &str = "failures";
-/// Timeout for writing that count to the failed disk.
+/// Timeout for writing the count of failures to the failed disk.
 const FAILURE_WRITE_TIMEOUT: Duration = Duration::from_secs(1);
 
 fn load_failure_count(files: &SmallFiles) -> u64 {
@@ -325,6 +248,7 @@ pub fn control(
         stale_data: StaleData::new(parts.finding),
         closed: RefCell::default(),
         auto_rebuild: config.repair.rebuild,
+        pending_documents: Default::default(),
         document_applied: tokio::sync::Notify::new(),
         generation_interval: config.reclaim.generation.0,
         generation_blockers: RefCell::default(),

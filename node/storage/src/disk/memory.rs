@@ -108,6 +108,13 @@ impl MemoryDisk {
         self.inner().faults.capacity = bytes;
     }
 
+    /// Leaves no byte free, as if another program had taken the rest. Space that is freed later can
+    /// be used again.
+    pub fn use_up_space(&self) {
+        let mut inner = self.inner();
+        inner.faults.capacity = Some(inner.tree.used());
+    }
+
     /// Refuses every change with `ReadOnlyFilesystem`.
     pub fn set_read_only(&self, on: bool) {
         self.inner().faults.read_only = on;
@@ -174,7 +181,7 @@ impl Disk for MemoryDisk {
         let mut inner = self.inner();
         inner.faults.check(Op::Open, path)?;
         let id = inner.tree.open(path)?;
-        let length = inner.tree.file(id).bytes.len() as u64;
+        let length = inner.tree.file(id).len();
         Ok(Arc::new(Handle { disk: self.clone(), id, path: path.into(), length, end: 0 }))
     }
 
@@ -191,6 +198,18 @@ impl Disk for MemoryDisk {
         let id = inner.tree.id(path)?;
         let skip = inner.faults.skips_sync(path);
         inner.tree.cut(id, length, !skip);
+        Ok(())
+    }
+
+    fn allocate(&self, path: &Path, length: u64) -> io::Result<()> {
+        let mut inner = self.inner();
+        inner.faults.check(Op::Reserve, path)?;
+        let id = inner.tree.id(path)?;
+        let bytes = length.saturating_sub(inner.tree.file(id).len());
+        if (inner.space_from(id, usize::MAX) as u64) < bytes {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        inner.tree.allocate(id, bytes);
         Ok(())
     }
 

@@ -37,6 +37,10 @@ pub trait Disk: Send + Sync + 'static {
     /// Shortens a file to at most `length` bytes and makes the remaining content durable.
     fn truncate(&self, path: &Path, length: u64) -> io::Result<()>;
 
+    /// Extends a file to `length` bytes that take up space. The added content is unspecified, and
+    /// need not survive a crash. After an error, the file may have grown by less.
+    fn allocate(&self, path: &Path, length: u64) -> io::Result<()>;
+
     /// Names of the files in a directory (not its subdirectories), sorted.
     fn list(&self, dir: &Path) -> io::Result<Vec<String>>;
 
@@ -109,7 +113,8 @@ pub trait RandomRead: Send + Sync {
 /// An append-only file with a single writer.
 pub trait AppendFile: Send {
     /// Appends `bytes`, overwriting any zeros that were filled in ahead. After an error the content
-    /// past the previous end is undefined; remove it with [`AppendFile::cut`].
+    /// past the previous end is undefined; repeat the append, or remove it with
+    /// [`AppendFile::cut`].
     fn append(&mut self, bytes: &[u8]) -> io::Result<()>;
 
     /// Like [`AppendFile::append`], for bytes that are about to be synced. May pad them with zeros,

@@ -10,7 +10,9 @@ mod append;
 #[cfg_attr(any(not(target_os = "linux"), feature = "portable"), path = "real/portable.rs")]
 mod os;
 
-use super::{AppendFile, DirLock, Disk, RandomRead, Space, Unlinked, last_chunk_offset};
+use super::{
+    AppendFile, DirLock, Disk, PIECE_BYTES, RandomRead, Space, Unlinked, last_chunk_offset,
+};
 use append::Appender;
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io;
@@ -86,6 +88,18 @@ impl Disk for RealDisk {
             file.set_len(length)?;
         }
         file.sync_all()
+    }
+
+    fn allocate(&self, path: &Path, length: u64) -> io::Result<()> {
+        let file = OpenOptions::new().write(true).open(path)?;
+        let start = file.metadata()?.len();
+        if start >= length || os::allocate(&file, start, length - start)? {
+            return Ok(());
+        }
+        let zeros = vec![0; PIECE_BYTES as usize];
+        (start..length).step_by(zeros.len()).try_for_each(|at| {
+            file.write_all_at(&zeros[..(length - at).min(PIECE_BYTES) as usize], at)
+        })
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<String>> {
@@ -176,7 +190,6 @@ pub(crate) fn supports_direct_io() -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::PIECE_BYTES;
 
     #[test]
     fn real_disk_follows_the_disk_contract() {

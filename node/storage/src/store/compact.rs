@@ -34,6 +34,7 @@ impl Engine {
         let state = self.state.load();
         let drops = state.ranges.persisted();
         self.pick_compaction(&state.levels).is_some()
+            || self.has_round_work()
             || !state.levels.hidden_by(drops).is_empty()
             || state.levels.find_partly_dropped(drops, &lock(&self.damaged)).is_some()
     }
@@ -46,11 +47,12 @@ impl Engine {
         // Only one compaction runs at a time, so only corrupt tables count as busy.
         let (metas, limits, damaged) =
             (levels.metas(), Limits::from(&self.options), lock(&self.damaged).clone());
-        choose(&metas, &limits, &damaged)
+        let due = choose(&metas, &limits, &damaged)
             .or_else(|| {
                 push_down(&metas, &limits, &damaged).filter(|_| self.is_mostly_garbage(levels))
             })
-            .or_else(|| migrate::outdated_table(levels, &damaged).map(rewrite_in_place))
+            .or_else(|| migrate::outdated_table(levels, &damaged).map(rewrite_in_place));
+        self.fit_compaction(levels, due)
     }
 
     /// Whether the tables hold more garbage than live data. While writes are arriving, up to a
@@ -116,9 +118,12 @@ impl Engine {
             return removed
                 .map_err(|failure| self.abort_compaction(&[], MergeError::Write(failure.into())));
         }
-        let choice = self
-            .pick_drop_rewrite(&levels, ranges.persisted())
-            .or_else(|| self.pick_compaction(&levels));
+        let regular = self.pick_compaction(&levels);
+        // A round also removes dropped entries, and is not held up by a table that does not fit.
+        if regular.is_none() && self.has_round_work() {
+            return self.continue_round(&levels, ranges.persisted());
+        }
+        let choice = self.pick_drop_rewrite(&levels, ranges.persisted()).or(regular);
         let Some(choice) = choice else { return Ok(()) };
         let mut written = Vec::new();
         self.compaction_input.store(choice.bytes, Ordering::Relaxed);

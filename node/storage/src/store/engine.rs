@@ -14,6 +14,7 @@
 
 use super::flush::FlushState;
 use super::key_locks::KeyLocks;
+use super::low_space::LowSpace;
 use super::quarantine::QuarantineRetries;
 use super::ranges::Ranges;
 use super::recovery::Recovery;
@@ -84,6 +85,7 @@ pub(crate) struct Engine {
     /// or verified as intact.
     pub(crate) damaged: Mutex<BTreeSet<TableId>>,
     pub(crate) quarantines: Mutex<QuarantineRetries>,
+    pub(crate) low_space: LowSpace,
     pub(crate) scrubbing: Mutex<ScrubState>,
     /// The earliest time to retry after a failed compaction.
     pub(crate) compact_after_ms: AtomicU64,

@@ -4,6 +4,7 @@
 //! and then the manifest is replaced. Only after that are the memtable and its log segments released.
 
 use super::engine::{Engine, ReadState};
+use super::low_space;
 use super::ranges::{FLUSH_DROP_AFTER_MS, Ranges};
 use crate::error::{IoFailure, WriteError};
 use crate::levels::TableFile;
@@ -115,8 +116,12 @@ impl Engine {
         let now_ms = self.now_ms.load(Ordering::Relaxed);
         let start_ms = self.start_ms.load(Ordering::Relaxed);
         let last_frozen = state.frozen.last().map_or(0, |frozen| frozen.last);
+        let age_max_ms = match self.health.has_only_deletes() && state.frozen.is_empty() {
+            true => self.options.flush_age_ms.min(low_space::FLUSH_AGE_MS),
+            false => self.options.flush_age_ms,
+        };
         state.active.bytes() >= self.options.memtable_bytes
-            || state.active.age_ms(now_ms, start_ms) >= self.options.flush_age_ms
+            || state.active.age_ms(now_ms, start_ms) >= age_max_ms
             || state.unfrozen_drop_age_ms(now_ms) >= FLUSH_DROP_AFTER_MS
             || lock(&self.flushing).waiters.iter().any(|(target, _)| *target > last_frozen)
     }
@@ -147,8 +152,7 @@ impl Engine {
     fn flush_failed(self: &Arc<Self>, failure: IoFailure) {
         self.metrics.background_errors.add(1);
         let error = if failure.is_full() {
-            // Memory only grows until a flush succeeds, so reject writes rather than queue them.
-            self.health.refuse_writes(failure.clone());
+            self.health.set_flush_failure(Some(failure.clone()));
             WriteError::Full(failure)
         } else {
             return self.health.fail(format!("a flush failed: {failure}"));
@@ -182,7 +186,7 @@ impl Engine {
         checkpoint_buffer.clear();
         lock(&self.flushing).checkpoint_buffer = checkpoint_buffer;
         self.metrics.flushes.add(1);
-        self.health.resume_writes();
+        self.health.set_flush_failure(None);
         self.log.mark_flushed(frozen.last);
         self.log.release_gradually(frozen.last);
         drop(dir_lock);
@@ -278,6 +282,7 @@ impl Engine {
         next.drops = next.drops.retained(|drop| levels.may_hold_dropped(drop));
         next.store(&*self.disk, &self.options.dir)?;
         let floor = next.floor;
+        let is_flush = floor > manifest.floor;
         self.change_state(|state| {
             let recent = state.ranges.recent().iter().filter(|drop| drop.sequence > floor);
             let recent = recent.cloned().collect();
@@ -286,6 +291,7 @@ impl Engine {
             state.frozen.retain(|frozen| frozen.last > floor);
         });
         *manifest = next;
+        self.low_space.is_round_due.fetch_or(is_flush, Ordering::Relaxed);
         before.retire_all_but(&levels);
         self.compaction_check_due.store(true, Ordering::Release);
         Ok(out)

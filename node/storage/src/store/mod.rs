@@ -15,6 +15,7 @@ mod engine;
 mod flush;
 mod key_locks;
 mod load;
+mod low_space;
 mod quarantine;
 mod ranges;
 mod read;
@@ -33,6 +34,7 @@ pub use crate::durability::Durability;
 pub use checkpoint::Checkpoint;
 use engine::Engine;
 use load::Access;
+pub use low_space::Room;
 pub use quarantine::LostRange;
 pub use read::{Chunk, Snapshot};
 pub use recovery::Recovery;
@@ -224,7 +226,8 @@ impl Store {
     ///
     /// This logs a single record, regardless of the size of the range. The observer is notified in
     /// order with all other changes, and table space is reclaimed gradually. The drop is applied
-    /// when this returns, and the ticket completes when it reaches `durability`.
+    /// when this returns, even on a full disk, and the ticket completes when it reaches
+    /// `durability`.
     pub fn drop_range(
         &self,
         from: &TableKey,
@@ -326,10 +329,21 @@ impl Store {
     /// Returns the reason if writes are temporarily rejected (disk full or read-only). The store
     /// resumes automatically.
     pub fn refusing(&self) -> Option<IoFailure> {
-        self.engine.health.refusing().or_else(|| match self.engine.stuck_level0_error() {
+        self.engine.health.refusing().or_else(|| match self.engine.stuck_error() {
             Some(WriteError::Full(failure)) => Some(failure),
             _ => None,
         })
+    }
+
+    /// Tells the store how much room its volume has, which is unlimited at first. It then starts no
+    /// compaction that needs more, and frees space one table at a time instead.
+    pub fn set_room(&self, room: Room) {
+        self.engine.set_room(room);
+    }
+
+    /// Whether compactions have lacked room for so long that the owner should write only deletes.
+    pub fn lacks_room(&self) -> bool {
+        self.engine.lacks_room()
     }
 
     /// Rejects new work, flushes everything, and releases the directory. The directory is released

@@ -146,7 +146,8 @@ impl Engine {
         }
         let appended = {
             let _gate = exclusive(&self.gate);
-            self.health.check()?;
+            // A full disk refuses no drop. If the log cannot store it, the flush that follows does.
+            self.health.check_open()?;
             let ranges = self.state.load().ranges.clone();
             if ranges.dropped.len().max(ranges.recent.len()) >= MAX_RANGES {
                 return Err(WriteError::Overloaded);

@@ -107,6 +107,7 @@ pub(crate) fn open(
         compaction_check_due: AtomicBool::new(true),
         damaged: Mutex::new(damaged),
         quarantines: Mutex::default(),
+        low_space: Default::default(),
         compact_after_ms: AtomicU64::new(0),
         compaction_error: ArcSwapOption::empty(),
         now_ms: AtomicU64::new(0),

@@ -64,7 +64,7 @@ impl SweepEntry<'_> {
         if engine.log.buffered_bytes() >= engine.options.log_buffer_bytes
             || matches!(engine.admission(), Admission::Stop)
         {
-            return Err(Interrupted(engine.stuck_level0_error()));
+            return Err(Interrupted(engine.stuck_error()));
         }
         let Some(stripe_guard) = engine.key_locks.try_lock_idle(key) else { return Ok(false) };
         let state = engine.state.load();

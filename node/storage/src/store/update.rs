@@ -162,7 +162,7 @@ impl Engine {
     /// are full or nearly full.
     fn admit(self: &Arc<Self>, key: &TableKey, work: PendingUpdate) {
         if self.must_stall() {
-            let stuck_error = self.stuck_level0_error();
+            let stuck_error = self.stuck_error();
             let mut stalled = lock(&self.stalled);
             if stuck_error.is_none() && stalled.len() < self.options.waiting_updates_max {
                 self.metrics.stalls.add(1);
@@ -183,8 +183,7 @@ impl Engine {
     /// Admits stalled updates while there is capacity, or fails them if the store rejects writes.
     pub(crate) fn admit_stalled(self: &Arc<Self>) {
         loop {
-            let verdict =
-                self.health.check().and_then(|()| self.stuck_level0_error().map_or(Ok(()), Err));
+            let verdict = self.health.check().and_then(|()| self.stuck_error().map_or(Ok(()), Err));
             let (key, work) = {
                 let mut stalled = lock(&self.stalled);
                 if verdict.is_ok() && self.is_full() {
@@ -227,11 +226,21 @@ impl Engine {
                 || (!self.compacting.load(Ordering::Acquire) && !lock(&self.damaged).is_empty()))
     }
 
-    /// Returns the error for updates if level 0 cannot be compacted and is over its limit. They are
-    /// rejected because a stall could last indefinitely.
-    pub(super) fn stuck_level0_error(&self) -> Option<WriteError> {
+    pub(super) fn lacks_room(&self) -> bool {
+        let level0 = self.state.load().levels.level0_count();
+        self.is_starved() && level0 >= LEVEL0_STUCK_FACTOR * self.options.level0_stop
+    }
+
+    /// Returns the error for updates if the memtables cannot be flushed, or level 0 cannot be
+    /// compacted, and they are at their limit. A stall could then last indefinitely.
+    pub(super) fn stuck_error(&self) -> Option<WriteError> {
+        let failure = self.health.flush_failure().filter(|_| self.admission() == Admission::Stop);
+        failure.map(WriteError::Full).or_else(|| self.stuck_level0_error())
+    }
+
+    fn stuck_level0_error(&self) -> Option<WriteError> {
         let (level0, stop) = (self.state.load().levels.level0_count(), self.options.level0_stop);
-        if level0 < stop || !self.is_level0_stuck(level0) {
+        if level0 < stop || self.is_cramped() || !self.is_level0_stuck(level0) {
             return None;
         }
         match self.compaction_error.load().as_deref() {
@@ -248,7 +257,8 @@ impl Engine {
         let level0 = state.levels.level0_count();
         // Ignore level 0 while it cannot be compacted, or the store would stall forever. Admitted
         // updates write to the log, which reveals whether the disk still works.
-        let stuck = self.is_level0_stuck(level0) && self.stuck_level0_error().is_none();
+        let stuck = self.is_cramped()
+            || (self.is_level0_stuck(level0) && self.stuck_level0_error().is_none());
         admission(&Backlog {
             frozen: state.frozen.len(),
             frozen_max: self.options.immutable_memtables_max,

@@ -547,6 +547,7 @@ fn metrics() -> MetricsPage {
     page.clock((0, 0));
     page.cluster_time(0, true);
     page.disk(Some(1 << 40), Some(1 << 41), true);
+    page.disk_reserve(64 << 20);
     page.disk_failures(false, 3);
     page.members(&[Alive, Down, Alive]);
     let alarms = BTreeMap::from([(gossip::Alarm::DuplicateProcess, 1)]);

@@ -16,10 +16,16 @@ pub(super) struct File {
     /// The on-disk content of ranges whose sync failed, oldest first. A crash reverts the ranges to
     /// this content, even after later syncs.
     pub(super) lost_by_failed_sync: Vec<(usize, Vec<u8>)>,
+    /// Space after `bytes` that was allocated without being written. It cannot be read.
+    allocated: u64,
     handles: u32,
 }
 
 impl File {
+    pub(super) fn len(&self) -> u64 {
+        self.bytes.len() as u64 + self.allocated
+    }
+
     pub(super) fn read(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
         let start = usize::try_from(offset).map_err(|_| io::ErrorKind::UnexpectedEof)?;
         let end = start.saturating_add(buf.len());
@@ -132,6 +138,10 @@ impl Tree {
         file.bytes.resize(length.max(file.bytes.len()), 0);
     }
 
+    pub(super) fn allocate(&mut self, id: u64, bytes: u64) {
+        self.file_mut(id).allocated += bytes;
+    }
+
     pub(super) fn sync(&mut self, id: u64) {
         let file = self.file_mut(id);
         file.durable = file.bytes.len();
@@ -150,6 +160,7 @@ impl Tree {
     pub(super) fn cut(&mut self, id: u64, length: u64, durably: bool) {
         let file = self.file_mut(id);
         file.bytes.truncate(length as usize);
+        file.allocated = file.allocated.min(length - file.bytes.len() as u64);
         file.durable = file.durable.min(file.bytes.len());
         file.last_append = file.last_append.min(file.bytes.len());
         let length = file.bytes.len();
@@ -254,7 +265,7 @@ impl Tree {
     }
 
     pub(super) fn used(&self) -> u64 {
-        self.files.values().map(|file| file.bytes.len() as u64).sum()
+        self.files.values().map(File::len).sum()
     }
 
     pub(super) fn flip_bit(&mut self, path: &Path, offset: u64, bit: u8) -> bool {

@@ -17,6 +17,15 @@ pub(super) fn reserve(file: &File, bytes: u64) -> io::Result<()> {
     }
 }
 
+/// Extends a file without writing to it. Returns `false` if the file system cannot do that.
+pub(super) fn allocate(file: &File, offset: u64, bytes: u64) -> io::Result<bool> {
+    match rustix::fs::fallocate(file, FallocateFlags::empty(), offset, bytes) {
+        Ok(()) => Ok(true),
+        Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(false),
+        Err(error) => Err(error.into()),
+    }
+}
+
 /// Reads from the page cache. Returns `false` if the read would block on the disk.
 pub(super) fn read_cached(file: &File, offset: u64, buf: &mut [u8]) -> io::Result<bool> {
     let mut done = 0;

@@ -13,6 +13,11 @@ pub(super) fn reserve(_: &File, _bytes: u64) -> io::Result<()> {
     Ok(())
 }
 
+/// A file gets space only by being written.
+pub(super) fn allocate(_: &File, _offset: u64, _bytes: u64) -> io::Result<bool> {
+    Ok(false)
+}
+
 /// There is no way to detect whether a read would block, so the reader pool does all reads.
 pub(super) fn read_cached(_: &File, _offset: u64, _: &mut [u8]) -> io::Result<bool> {
     Ok(false)

@@ -10,6 +10,7 @@ mod fault_sweep;
 mod faults;
 mod fragments;
 mod garbage;
+mod low_space;
 mod model;
 mod observed;
 mod obsolete;

@@ -145,6 +145,10 @@ impl Disk for GatedDisk {
         self.0.lock(path)
     }
 
+    fn allocate(&self, path: &Path, length: u64) -> io::Result<()> {
+        self.0.allocate(path, length)
+    }
+
     fn space(&self, dir: &Path) -> io::Result<Space> {
         self.0.space(dir)
     }

@@ -52,6 +52,11 @@ impl MetricsPage {
         self.gauge("disk_full", help, u8::from(is_full));
     }
 
+    pub fn disk_reserve(&mut self, bytes: u64) {
+        let help = "Bytes that are set aside for getting out of a full disk.";
+        self.gauge("disk_reserve_bytes", help, bytes as f64);
+    }
+
     pub fn disk_failures(&mut self, has_failed: bool, failures: u64) {
         let help = "1 after a failed fsync stopped the node from acknowledging writes.";
         self.gauge("storage_failed", help, u8::from(has_failed));

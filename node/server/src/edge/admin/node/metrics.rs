@@ -36,6 +36,7 @@ pub fn collect(
     let time = replica.clock().time();
     page.cluster_time((replica.clock().wall_origin() - time.origin) / 1_000, time.is_agreed);
     page.disk(control.disk_free.get(), replica.disk_reserve().total(), replica.is_full());
+    page.disk_reserve(replica.disk_reserve().volume().map_or(0, |volume| volume.reserved_bytes()));
     page.disk_failures(shared.disk_failed().is_some(), shared.failures.load(Relaxed));
     page.members(&Vec::from_iter(members.iter().map(|member| member.status)));
     page.gossip(gossip.counters(), gossip.local_health());

@@ -1,0 +1,51 @@
+//! Measures the volume's free space, restores its reserve, and tells the stores how much room they
+//! have. Nothing here waits for a write to succeed, so it goes on while the disk is full.
+
+use std::io::ErrorKind;
+use std::rc::Rc;
+use std::time::Duration;
+
+use kvasir_storage::{Room, volume};
+use tokio::time::{Instant, sleep};
+
+use super::control::Control;
+
+/// The time between two measurements, unless the disk is full or writes are filling it.
+const INTERVAL: Duration = Duration::from_secs(1);
+const URGENT_INTERVAL: Duration = Duration::from_millis(50);
+
+pub(super) async fn run(control: Rc<Control>) {
+    let (reserve, mut has_warned) = (control.replica.disk_reserve(), false);
+    loop {
+        if let Some(volume) = reserve.volume().cloned()
+            && let Some(Err(error)) = control.files.run(move || volume.replenish()).await
+            && error.kind() == ErrorKind::AlreadyExists
+            && !std::mem::replace(&mut has_warned, true)
+        {
+            tracing::warn!(
+                "no disk space is set aside, because this node did not write the file `{}` in its \
+                 data directory. try: move that file away",
+                volume::FILE
+            );
+        }
+        measure(&control).await;
+        let next = Instant::now() + INTERVAL;
+        sleep(URGENT_INTERVAL).await;
+        while Instant::now() < next && !reserve.needs_update() {
+            sleep(URGENT_INTERVAL).await;
+        }
+    }
+}
+
+async fn measure(control: &Control) {
+    let (reserve, space) = (control.replica.disk_reserve(), control.files.space().await);
+    let store = control.replica.store();
+    control.disk_free.set(space.map(|space| space.free));
+    reserve.set_blocked(store.refusing().is_some() || store.lacks_room());
+    if let Some(space) = space {
+        reserve.update(space);
+    }
+    let room = if reserve.is_low() { Room::OnlyDeletes } else { Room::Bytes(reserve.room()) };
+    store.set_room(room);
+    control.hint_store.store().set_room(room);
+}

@@ -1,0 +1,116 @@
+//! Tests that a store on a full volume frees space with nothing but the volume's reserve.
+
+use super::*;
+use crate::disk::memory::{Crash, Fault, Op};
+use crate::{Compression, Volume};
+use std::io::ErrorKind;
+
+const KEYS: u64 = 300;
+const RESERVE: u64 = 24 << 10;
+
+fn options() -> StoreOptions {
+    StoreOptions {
+        memtable_bytes: 4 << 10,
+        table_bytes: 4 << 10,
+        level1_bytes: 1 << 20,
+        compression: Compression::None,
+        ..tiny_options()
+    }
+}
+
+/// An observer without a checkpoint, since the mirror's is as large as the store.
+fn open(disk: MemoryDisk) -> Rig {
+    disk.create_dir(Path::new(DIR)).unwrap();
+    let volume = Volume::open(Arc::new(disk.clone()), Path::new("/volume"), RESERVE);
+    volume.replenish().unwrap();
+    let (jobs, observer) = (Manual::new(), Arc::new(crate::NoObserver));
+    let store = Store::open(options(), Arc::new(volume), jobs.clone(), observer).unwrap();
+    Rig { disk, jobs, mirror: Arc::default(), store }
+}
+
+/// Returns a store that is many times as large as the reserve, on a disk without a free byte.
+fn full_store() -> Rig {
+    let rig = open(MemoryDisk::new());
+    for number in 0..KEYS {
+        rig.put(number, &[number as u8; 1_000]).unwrap();
+        rig.jobs.run_all();
+    }
+    rig.flush();
+    rig.disk.use_up_space();
+    rig.store.set_room(Room::OnlyDeletes);
+    rig
+}
+
+fn pass_second(rig: &Rig, second: u64) {
+    rig.store.tick(second * 1_000);
+    rig.jobs.run_all();
+}
+
+fn free_bytes(rig: &Rig) -> u64 {
+    rig.disk.space(Path::new(DIR)).unwrap().free
+}
+
+#[test]
+fn slow_deletes_of_a_minority_free_space_on_a_full_disk() {
+    let rig = full_store();
+    for number in (0..KEYS).step_by(3) {
+        rig.erase(number).unwrap();
+        pass_second(&rig, number);
+    }
+    pass_second(&rig, KEYS);
+    assert!(free_bytes(&rig) > 80_000, "{}", free_bytes(&rig));
+    assert!(rig.store.stats().tables_by_level[0] < 10 && !rig.store.lacks_room());
+    for number in 0..KEYS {
+        let expected = (number % 3 != 0).then(|| vec![number as u8; 1_000].into());
+        assert_eq!(rig.get(number).unwrap(), expected, "{number}");
+    }
+}
+
+#[test]
+fn drop_and_delete_are_accepted_after_a_failed_flush() {
+    let rig = full_store();
+    rig.disk.fail(Fault::once(Some(Op::Create), ".table", 1, ErrorKind::ReadOnlyFilesystem));
+    rig.erase(0).unwrap();
+    assert!(matches!(rig.run_until_ready(rig.store.flush()), Err(WriteError::Full(_))));
+    rig.erase(1).unwrap();
+    rig.drop_range(&TableKey::first_of(u64::MAX / 2), None).unwrap();
+    assert!(rig.store.refusing().is_some());
+    (1..4).for_each(|second| pass_second(&rig, second));
+    assert!(rig.store.refusing().is_none() && free_bytes(&rig) > 130_000, "{}", free_bytes(&rig));
+}
+
+#[test]
+fn freeing_space_keeps_the_base_of_a_fragment() {
+    let rig = full_store();
+    for number in 0..KEYS / 10 {
+        let applied = rig.run_until_ready(rig.begin_append(number, b"+".into(), Durability::Group));
+        rig.run_until_ready(applied.unwrap().durable).unwrap();
+        rig.erase(KEYS - 1 - number).unwrap();
+        pass_second(&rig, 2 * number);
+    }
+    pass_second(&rig, KEYS);
+    assert!(free_bytes(&rig) > 15_000, "{}", free_bytes(&rig));
+    for number in 0..KEYS / 10 {
+        assert_eq!(rig.get(number).unwrap().unwrap(), [&[number as u8; 1_000][..], b"+"].concat());
+    }
+}
+
+#[test]
+fn crash_while_freeing_space_loses_nothing() {
+    let base = full_store();
+    (0..KEYS).step_by(10).for_each(|number| base.erase(number).unwrap());
+    let expected = base.scan();
+    for calls in (0..).step_by(7) {
+        let rig = open(base.disk.image(Crash::KeepAll, 0));
+        rig.disk.use_up_space();
+        rig.store.set_room(Room::OnlyDeletes);
+        let before = rig.disk.total_calls();
+        rig.disk.stop_after(calls);
+        (1..4).for_each(|second| pass_second(&rig, second));
+        let crash = [Crash::DropAll, Crash::Subset(512), Crash::Torn(512)][calls as usize % 3];
+        assert!(open(rig.disk.image(crash, calls)).scan() == expected, "{calls}");
+        if rig.disk.total_calls() < before + calls {
+            return assert!(rig.store.stats().compactions > 10 && calls > 100, "{calls}");
+        }
+    }
+}
