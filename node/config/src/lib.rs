@@ -338,8 +338,9 @@ pub struct StorageConfig {
     pub scrub_interval: Duration,
     /// Bytes per second that scrubbing reads.
     pub scrub_rate: Size,
-    /// Disk space reserved for deletes and compaction, limited to a sixteenth of the volume. When
-    /// less is free, other nodes store new values instead.
+    /// Disk space that is set aside in a file for getting out of a full disk, limited to an eighth
+    /// of the volume. Other nodes store new values instead once the free space beside it is below
+    /// both this and a sixteenth of the volume.
     pub reserve: Size,
 }
 

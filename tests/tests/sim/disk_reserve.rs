@@ -188,3 +188,14 @@ fn node_that_cannot_store_the_document_refuses_requests_at_once() {
         assert_serves(&sim, 0..10).await;
     });
 }
+
+#[test]
+fn only_replica_reports_its_full_disk() {
+    run(async {
+        let sim = Sim::formed(7, 1, 1, &[]).await;
+        sim.disk(0).use_up_space();
+        sleep_secs(2).await;
+        let refused = send(&sim, 0, Method::PUT, &path(0), value(0)).await;
+        assert_eq!(refused.status, 507, "{}", refused.text());
+    });
+}

@@ -45,7 +45,7 @@ async fn measure(control: &Control) {
     if let Some(space) = space {
         reserve.update(space);
     }
-    let room = if reserve.is_low() { Room::OnlyDeletes } else { Room::Bytes(reserve.room()) };
+    let room = Room { bytes: reserve.room(), only_deletes: reserve.is_low() };
     store.set_room(room);
     control.hint_store.store().set_room(room);
 }

@@ -2,6 +2,7 @@
 
 use super::engine::Engine;
 use super::flush::FlushWaiter;
+use super::low_space;
 use crate::error::{ReadError, WriteError};
 use crate::locks::{exclusive, lock};
 use crate::maintenance::Lane;
@@ -80,9 +81,12 @@ impl Engine {
                     engine.report_suspect_table(&error);
                     engine.metrics.background_errors.add(1);
                     let now_ms = engine.now_ms.load(Ordering::Relaxed);
-                    engine
-                        .compact_after_ms
-                        .store(now_ms + COMPACTION_BACKOFF_MS, Ordering::Relaxed);
+                    let backoff_ms = if engine.is_cramped() {
+                        low_space::BACKOFF_MS
+                    } else {
+                        COMPACTION_BACKOFF_MS
+                    };
+                    engine.compact_after_ms.store(now_ms + backoff_ms, Ordering::Relaxed);
                     engine.compaction_error.store(Some(Arc::new(error)));
                 }
             }

@@ -25,17 +25,19 @@ use std::sync::{Arc, Mutex};
 
 /// While only deletes arrive, a memtable is flushed at this age, so that they soon free space.
 pub(super) const FLUSH_AGE_MS: u64 = 1_000;
+/// The pause after a failed step, which a flush may have left without space.
+pub(super) const BACKOFF_MS: u64 = 1_000;
 /// A table is rewritten if at least one of this many bytes is garbage.
 const GARBAGE_DIVISOR: u64 = 64;
 
 /// What the store's owner knows about the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
-    /// Compactions may take this many bytes.
-    Bytes(u64),
-    /// The volume is full, and the owner writes only what removes data. The store accepts that even
-    /// after a flush has failed, for as long as its memtables have room.
-    OnlyDeletes,
+pub struct Room {
+    /// The space that a compaction may take.
+    pub bytes: u64,
+    /// Whether the volume is full, and the owner writes only what removes data. The store accepts
+    /// that even after a flush has failed, for as long as its memtables have room.
+    pub only_deletes: bool,
 }
 
 pub(crate) struct LowSpace {
@@ -58,12 +60,12 @@ impl Default for LowSpace {
 impl Engine {
     pub(super) fn set_room(&self, room: Room) {
         let was_cramped = self.is_cramped();
-        let bytes = match room {
-            Room::Bytes(bytes) => bytes,
-            Room::OnlyDeletes => 0,
-        };
-        self.low_space.room.store(bytes, Relaxed);
-        self.health.set_only_deletes(room == Room::OnlyDeletes);
+        self.low_space.room.store(room.bytes, Relaxed);
+        self.health.set_only_deletes(room.only_deletes);
+        if !was_cramped && self.is_cramped() {
+            // A compaction that has failed for lack of space is no reason to delay a round.
+            self.compact_after_ms.store(0, Relaxed);
+        }
         if was_cramped || self.is_cramped() {
             self.compaction_check_due.store(true, Release);
         }

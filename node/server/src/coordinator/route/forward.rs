@@ -167,6 +167,8 @@ pub(crate) async fn forward(
     }
     let newer_epoch = newer_epoch.max(worker.check_entry(plan).err().map(|other| other.epoch));
     let Some(epoch) = newer_epoch.filter(|_| Instant::now() + RETRY_PAUSE < deadline) else {
+        // An owner forwards because its own disk is full.
+        refusals.extend((refusals.is_empty() && plan.owns()).then_some(Refusal::DiskFull));
         let error = last_error.or_else(|| RequestError::common_cause(&refusals, false));
         return Err(error.unwrap_or_else(|| RequestError::quorum_not_reached(&tally, false)));
     };

@@ -7,6 +7,7 @@ use std::io::ErrorKind;
 
 const KEYS: u64 = 300;
 const RESERVE: u64 = 24 << 10;
+const FULL: Room = Room { bytes: 0, only_deletes: true };
 
 fn options() -> StoreOptions {
     StoreOptions {
@@ -37,7 +38,7 @@ fn full_store() -> Rig {
     }
     rig.flush();
     rig.disk.use_up_space();
-    rig.store.set_room(Room::OnlyDeletes);
+    rig.store.set_room(FULL);
     rig
 }
 
@@ -103,7 +104,7 @@ fn crash_while_freeing_space_loses_nothing() {
     for calls in (0..).step_by(7) {
         let rig = open(base.disk.image(Crash::KeepAll, 0));
         rig.disk.use_up_space();
-        rig.store.set_room(Room::OnlyDeletes);
+        rig.store.set_room(FULL);
         let before = rig.disk.total_calls();
         rig.disk.stop_after(calls);
         (1..4).for_each(|second| pass_second(&rig, second));
@@ -113,4 +114,18 @@ fn crash_while_freeing_space_loses_nothing() {
             return assert!(rig.store.stats().compactions > 10 && calls > 100, "{calls}");
         }
     }
+}
+
+#[test]
+fn level0_that_cannot_be_merged_asks_for_room_until_there_is_some() {
+    let rig = open(MemoryDisk::new());
+    rig.store.set_room(Room { bytes: 0, only_deletes: false });
+    for number in 0..KEYS {
+        rig.put(number, &[1; 1_000]).unwrap();
+        rig.jobs.run_all();
+    }
+    assert!(rig.store.lacks_room());
+    rig.store.set_room(Room { bytes: u64::MAX, only_deletes: true });
+    pass_second(&rig, 1);
+    assert!(!rig.store.lacks_room() && rig.store.stats().tables_by_level[0] < 2);
 }
