@@ -30,6 +30,7 @@ pub mod replacement;
 pub mod replica;
 pub mod routes;
 pub mod sharing;
+pub mod small_files;
 pub mod status;
 pub mod stopping;
 pub mod text;

@@ -1,13 +1,16 @@
-//! `kvasir recover`: repairs a store that fails to open, on a stopped node.
+//! `kvasir recover`: repairs the data directory of a node that fails to start.
 //!
 //! The command contacts no server, and locks the data directory while it works. The recovery logic
 //! is the storage engine's `salvage`.
 
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use kvasir_storage::{OpenError, RealDisk, SalvageError, Salvaged, salvage};
+use kvasir_admin_api::small_files;
+use kvasir_core::ring::FeatureLevel;
+use kvasir_storage::{Disk, IoFailure, OpenError, RealDisk, SalvageError, Salvaged, meta, salvage};
 
 use super::failure::{Exit, Failure};
 use super::output;
@@ -21,18 +24,20 @@ use super::output;
 Stop the node first. Corrupted files are quarantined in DIR/store/quarantine, and every intact
 record is kept. Key ranges that may have lost data are marked: reads of them fail on this node,
 so other replicas serve them until they are rebuilt. --accept-loss skips the marking; use it
-only if no other replica has the data.")]
+only if no other replica has the data. The node's other files are checked too.")]
 pub struct Recover {
     /// The data directory of the node (node.data_dir)
-    #[arg(long, value_name = "DIR")]
-    pub quarantine: PathBuf,
+    pub dir: PathBuf,
+    /// Move corrupted files aside
+    #[arg(long, required = true)]
+    pub quarantine: bool,
     /// Serve the remaining data without marking key ranges as lost
     #[arg(long)]
     pub accept_loss: bool,
 }
 
 pub fn run(arguments: &Recover) -> Result<Exit, Failure> {
-    let dir = &arguments.quarantine;
+    let dir = &arguments.dir;
     if !dir.join("store").join("MANIFEST").exists() {
         return Err(Failure::new(
             Exit::Error,
@@ -40,6 +45,7 @@ pub fn run(arguments: &Recover) -> Result<Exit, Failure> {
             "specify the node's data directory (node.data_dir)",
         ));
     }
+    check_small_files(dir)?;
     // The node's own data, then the fallback replicas that it holds for other nodes.
     for store in ["store", "standins"].map(|name| dir.join(name)) {
         if !store.join("MANIFEST").exists() {
@@ -49,6 +55,39 @@ pub fn run(arguments: &Recover) -> Result<Exit, Failure> {
         output::print_line(&format_report(&store, &salvaged.map_err(|error| to_failure(&error))?))?;
     }
     Ok(Exit::Ok)
+}
+
+/// Quarantines corrupted rollback marks. Fails, and changes nothing, if another file is corrupted.
+fn check_small_files(dir: &Path) -> Result<(), Failure> {
+    let store = dir.join("store");
+    let failed = |error| to_failure(&SalvageError::Open(error));
+    let _lock = RealDisk.lock(&store.join("LOCK")).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => failed(OpenError::Locked(store.clone())),
+        _ => failed(IoFailure::new(&store, "lock", &error).into()),
+    })?;
+    let mut marks = None;
+    for name in small_files::ESSENTIAL {
+        match meta::load_versioned(&RealDisk, &dir.join(name), FeatureLevel::LATEST.0.into()) {
+            Ok(_) => {}
+            Err(OpenError::Damaged(damage)) if name == small_files::MARKS => marks = Some(damage),
+            Err(OpenError::Damaged(damage)) => {
+                let message = format!("{damage}, and this file cannot be repaired");
+                return Err(Failure::error(message, small_files::REPLACE_NODE));
+            }
+            Err(error) => return Err(failed(error)),
+        }
+    }
+    let Some(damage) = marks else { return Ok(()) };
+    let quarantine = store.join("quarantine");
+    let target = quarantine.join(small_files::MARKS);
+    let moved =
+        RealDisk.create_dir(&quarantine).and_then(|()| std::fs::rename(&damage.path, &target));
+    let moved = moved.and_then(|()| RealDisk.sync_dir(dir));
+    moved.map_err(|error| failed(IoFailure::new(&damage.path, "quarantine", &error).into()))?;
+    output::print_line(&format!(
+        "{damage}\nquarantined: {}\nthe node may rebuild its replicas from the others when it starts",
+        target.display()
+    ))
 }
 
 fn to_failure(error: &SalvageError) -> Failure {
@@ -67,7 +106,7 @@ fn to_failure(error: &SalvageError) -> Failure {
 }
 
 fn format_report(store: &Path, salvaged: &Salvaged) -> String {
-    if salvaged.damages.is_empty() && salvaged.missing == 0 {
+    if salvaged.damages.is_empty() && salvaged.missing == 0 && salvaged.lost_ranges == 0 {
         return format!("{}: no corruption found", store.display());
     }
     let mut lines: Vec<String> =

@@ -98,7 +98,12 @@ pub async fn write(
         // Ignore errors: if the destination itself failed, the last saved progress is still valid.
         drop(tokio::time::timeout(FINAL_SAVE_TIMEOUT, cleanup).await);
     }
-    let prior_work = outcome.map_err(|failure| explain_quorum(failure, arguments.r))?;
+    let prior_work = match outcome {
+        Ok(prior_work) => prior_work,
+        Err(failure) => {
+            return Err(explain_quorum(client, failure, (arguments.r, &manifest.survivors)).await);
+        }
+    };
     manifest.survivors.warnings().into_iter().for_each(|warning| report.warn(warning));
     manifest.chunks.sort_by_key(Chunk::key);
     manifest.saved_ms = cluster_time_ms(client).max(manifest.started_ms);
@@ -116,17 +121,28 @@ pub async fn write(
 }
 
 /// Replaces the node's hint for a lost quorum, which suggests HTTP parameters, with CLI advice.
-fn explain_quorum(mut failure: Failure, level: ReadLevel) -> Failure {
-    if failure.message.contains("(quorum_not_reached, ") {
-        failure.hint = match level {
-            ReadLevel::Quorum => {
-                "bring nodes back and run it again; if their volumes are lost, \
-                                  add `-r one` to save what is left"
-            }
-            ReadLevel::One => "run it again once `kvasir status` shows the lost nodes as down",
-        }
-        .to_owned();
+async fn explain_quorum(
+    client: &Client,
+    mut failure: Failure,
+    (level, survivors): (ReadLevel, &Survivors),
+) -> Failure {
+    if !failure.message.contains("(quorum_not_reached, ") {
+        return failure;
     }
+    let cluster = tokio::time::timeout(FINAL_SAVE_TIMEOUT, fetch_cluster_state(client)).await;
+    failure.hint = match (level, cluster) {
+        (_, Ok(Ok(cluster))) if survivors.are_all_up(&cluster.owners_up) => {
+            "enough nodes are up, so one of them probably has a corrupted file: `kvasir status` \
+             names it. If no other replica is intact, stop that node, give up the corrupted keys \
+             with `kvasir recover --quarantine DIR --accept-loss`, start it, and run this again"
+        }
+        (ReadLevel::Quorum, _) => {
+            "bring nodes back and run it again; if their volumes are lost, add `-r one` to save \
+             what is left"
+        }
+        (ReadLevel::One, _) => "run it again once `kvasir status` shows the lost nodes as down",
+    }
+    .to_owned();
     failure
 }
 

@@ -18,6 +18,12 @@ impl Survivors {
         self.0.is_empty()
     }
 
+    /// Whether the owners that the backup reads are up. `owners_up` is the cluster's current count,
+    /// which is empty while every partition has a majority.
+    pub fn are_all_up(&self, owners_up: &[u32]) -> bool {
+        owners_up.is_empty() || self.0 == owners_up
+    }
+
     /// Returns the fewest parts into which the ring can be split so that none spans two partitions.
     pub fn min_parts(&self) -> u32 {
         self.0.len().max(1) as u32

@@ -90,7 +90,7 @@ pub struct WaitOptions {
 /// Shows the plan, asks for confirmation, submits the operation and waits for it.
 pub async fn apply(arguments: &ApplyArguments) -> Result<Exit, Failure> {
     let (client, change) = (arguments.admin.client()?, &arguments.change);
-    let status = member_status(&client, routes::STATUS).await?;
+    let status = super::plan::status_for(&client, change).await?;
     let mut request = request(change, String::new(), &status)?;
     request.id = match &arguments.id {
         Some(id) => id.clone(),
@@ -215,7 +215,7 @@ pub(super) async fn wait_for_operation(
     if wait_options.no_wait || operations::has_ended(posted.state) {
         return Ok(posted);
     }
-    let id = posted.request.id;
+    let (id, kind) = (posted.request.id, posted.request.kind);
     let mut progress = OperationProgress::new();
     let ended = operations::watch(client, &id, wait_options.wait, |status| progress.show(status));
     tokio::select! {
@@ -223,7 +223,7 @@ pub(super) async fn wait_for_operation(
         _ = tokio::signal::ctrl_c() => Err(Failure::new(
             Exit::Unavailable,
             format!("operation {id} is still running"),
-            format!("check it with `kvasir ring status`, or cancel it with `kvasir ring cancel {id}`"),
+            operations::still_running_hint(&id, Some(kind)),
         )),
     }
 }

@@ -60,12 +60,14 @@ pub async fn watch(
     mut on_status: impl FnMut(&OperationStatus),
 ) -> Result<OperationStatus, Failure> {
     let (started, target) = (Instant::now(), routes::fill(routes::OPERATION, &[id.as_bytes()]));
+    let mut kind = None;
     loop {
         let polled: Result<OperationStatus, Failure> = get_json(client, &target).await;
         let elapsed = started.elapsed();
         let poll_error = match polled {
             Ok(status) => {
                 on_status(&status);
+                kind = Some(status.request.kind);
                 if has_ended(status.state) {
                     return Ok(status);
                 }
@@ -85,13 +87,20 @@ pub async fn watch(
             return Err(Failure::new(
                 Exit::Unavailable,
                 format!("operation {id} has not finished after {} s{detail}", timeout.as_secs()),
-                format!(
-                    "it continues in the background; use `kvasir ring status` or `kvasir ring \
-                     cancel {id}`"
-                ),
+                still_running_hint(id, kind),
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Returns what to do about an operation that outlasts the wait. A recovery cannot be cancelled.
+pub(super) fn still_running_hint(id: &str, kind: Option<OperationKind>) -> String {
+    let follow = "it continues in the background; follow it with `kvasir ring status`";
+    match kind {
+        Some(OperationKind::Recover) => format!("{follow}, and keep all survivors up"),
+        Some(_) => format!("{follow}, or cancel it with `kvasir ring cancel {id}`"),
+        None => follow.to_owned(),
     }
 }
 
@@ -133,6 +142,13 @@ pub(super) async fn send_json<B: Serialize, T: DeserializeOwned>(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_an_operation_that_can_be_cancelled_is_offered_for_it() {
+        let offers = |kind| still_running_hint("op", kind).contains("ring cancel op");
+        assert!(offers(Some(OperationKind::Join)));
+        assert!(!offers(Some(OperationKind::Recover)) && !offers(None));
+    }
 
     #[test]
     fn operation_id_and_description_name_kind_and_node() {

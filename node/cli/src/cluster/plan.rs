@@ -12,12 +12,17 @@ use kvasir_admin_api::{
 };
 use kvasir_core::id::NodeId;
 use serde_json::json;
+use tokio::time::Instant;
 
 use super::{factors, get_json, member_status, operations, render::short_id, risks};
 use crate::AdminTarget;
 use crate::client::Client;
 use crate::failure::{Exit, Failure};
 use crate::output::{self, Format, age, bytes, grouped, table};
+
+/// How long a node that has just started may take to appear in a member's status.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(10);
+const DISCOVERY_POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `kvasir ring plan`.
 #[derive(Debug, Clone, Args)]
@@ -94,7 +99,7 @@ pub enum Kind {
 
 pub async fn plan(arguments: &PlanArguments) -> Result<Exit, Failure> {
     let client = arguments.admin.client()?;
-    let status = member_status(&client, routes::STATUS).await?;
+    let status = status_for(&client, &arguments.change).await?;
     let request = request(&arguments.change, "dry-run".to_owned(), &status)?;
     let plan = plan_change(&client, &arguments.change, &request).await?;
     let rate = arguments.change.rate;
@@ -253,9 +258,15 @@ pub(super) fn resolve(name: &str, receives: bool, status: &Status) -> Result<Nod
         Vec::from_iter(running.chain(status.replacements().iter().map(|pair| pair.by)));
     let mut fitting = Vec::from_iter(here.filter(|node| match receives {
         true if has_new => is_new(node),
-        true => node.liveness.is_up(),
+        true => node.liveness.is_up() && !node.given_up,
         false => node.member.is_some(),
     }));
+    if receives && has_only_given_up(name, status) {
+        return Err(Failure::usage(
+            format!("the node on `{name}` was given up in a recovery, and no new one runs there"),
+            "stop it, empty its data directory, start it, and run this again",
+        ));
+    }
     if !receives && fitting.is_empty() {
         fitting.extend(status.nodes.iter().filter(|node| node.machine == name && node.given_up));
     }
@@ -264,6 +275,27 @@ pub(super) fn resolve(name: &str, receives: bool, status: &Status) -> Result<Nod
     }
     let ids = Vec::from_iter(status.nodes.iter().map(|node| node.id));
     find(name, &ids, &Vec::from_iter(fitting.iter().map(|node| (node.id, name))))
+}
+
+fn has_only_given_up(machine: &str, status: &Status) -> bool {
+    let here = || status.nodes.iter().filter(|node| node.machine == machine);
+    here().next().is_some() && here().all(|node| node.given_up)
+}
+
+/// Returns a member's status. If `change` sends data to the machine of a node that was given up,
+/// first gives gossip the time to find the new node there.
+pub(super) async fn status_for(client: &Client, change: &Change) -> Result<Status, Failure> {
+    let joining = change.node.as_ref().filter(|_| change.kind == Kind::Join);
+    let (receiver, deadline) = (joining.or(change.by.as_ref()), Instant::now() + DISCOVERY_TIMEOUT);
+    loop {
+        let status = member_status(client, routes::STATUS).await?;
+        if Instant::now() >= deadline
+            || !receiver.is_some_and(|name| has_only_given_up(name, &status))
+        {
+            return Ok(status);
+        }
+        tokio::time::sleep(DISCOVERY_POLL_INTERVAL).await;
+    }
 }
 
 /// Resolves `name` to exactly one node, by ID prefix or by machine name.

@@ -154,6 +154,9 @@ pub(super) async fn handle_message(
 pub(super) async fn adopt(control: &Control, document: SealedDocument) -> bool {
     let epoch = document.epoch;
     let _pending = control.pending_documents.begin(epoch);
+    if control.formed.borrow().is_none() {
+        control.found_members.replace(Some(Arc::new(document.members.keys().copied().collect())));
+    }
     let mut acceptor = control.acceptor.lock().await;
     drop_void_vote(control, &mut acceptor);
     let step = acceptor.adopt(document);

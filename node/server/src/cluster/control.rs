@@ -98,6 +98,8 @@ pub struct Control {
     pub fetching: RefCell<BTreeSet<NodeId>>,
     /// The newest fetched document that this node did not adopt, so that it is not fetched again.
     pub skipped_document: Cell<Option<DocumentId>>,
+    /// While this node is in no cluster, the members of the last document that it has seen.
+    pub found_members: RefCell<Option<Arc<BTreeSet<NodeId>>>>,
     /// The feature levels that this node confirms.
     pub level_support: LevelSupport,
     /// Those that the members last confirmed, each with the nonce of its process.

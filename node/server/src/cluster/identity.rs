@@ -2,10 +2,11 @@
 //! that is incremented and fsynced at every startup. Both share a file with the consensus state, so
 //! that they cannot be separated from it. A volume that has lost this file is a new node.
 
+use kvasir_admin_api::small_files;
 use kvasir_core::consensus::{Acceptor, AcceptorState, StateError};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::{FeatureLevel, Handovers, SealedDocument};
-use kvasir_storage::{Disk, IoFailure, OpenError, meta};
+use kvasir_storage::{Damage, Disk, IoFailure, OpenError, meta};
 use rand::Rng;
 use std::path::Path;
 
@@ -16,7 +17,7 @@ use crate::small_files::SmallFiles;
 /// The file with the identity, the consensus votes and the cluster document.
 pub const FILE: &str = "member";
 /// The small file with only the rollback marks, written every second.
-pub const MARKS_FILE: &str = "marks";
+pub const MARKS_FILE: &str = small_files::MARKS;
 /// The file that records the replicas that this node is handing over or has handed over.
 pub const HANDOVERS_FILE: &str = "handovers";
 pub const GENERATION_FILE: &str = "generation";
@@ -47,9 +48,11 @@ pub struct Identity {
 /// Why the identity could not be established. The volume is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The file is damaged or unreadable. A retry may help if the disk recovers.
+    /// A small file is unreadable, or of a newer version. A retry may help if the disk recovers.
     #[error("{0}")]
-    Open(#[from] OpenError),
+    Open(OpenError),
+    #[error("{damage}. try: {advice}", damage = .0, advice = advice_for(.0))]
+    Corrupted(Damage),
     /// The new boot number could not be made durable.
     #[error("{0}")]
     Write(#[from] IoFailure),
@@ -66,6 +69,24 @@ pub enum IdentityError {
         "cannot read the installation file. try: start with an empty data directory as a new node"
     )]
     Installation,
+}
+
+impl From<OpenError> for IdentityError {
+    fn from(error: OpenError) -> Self {
+        match error {
+            OpenError::Damaged(damage) => Self::Corrupted(damage),
+            other => Self::Open(other),
+        }
+    }
+}
+
+fn advice_for(damage: &Damage) -> String {
+    match damage.path.parent().filter(|_| damage.path.ends_with(MARKS_FILE)) {
+        Some(dir) => {
+            format!("run `kvasir recover --quarantine {}`, and start the node again", dir.display())
+        }
+        None => small_files::REPLACE_NODE.to_owned(),
+    }
 }
 
 /// Reads the member file with the latest rollback marks. Blocks, so call it only at startup.
@@ -188,6 +209,14 @@ mod tests {
         let (first, _) = establish(&files(&disk), &mut rng).unwrap();
         let (second, _) = establish(&files(&disk), &mut rng).unwrap();
         assert_eq!((first.node, first.boot, second.boot), (second.node, 1, 2));
+    }
+
+    #[test]
+    fn recover_checks_every_file_that_a_start_needs() {
+        let mut needed = Vec::from_iter(FILES.into_iter().filter(|name| *name != LOCATION_FILE));
+        needed.push(crate::replica::acceptor::FILE);
+        assert_eq!(needed.len(), small_files::ESSENTIAL.len());
+        assert!(needed.iter().all(|name| small_files::ESSENTIAL.contains(name)));
     }
 
     #[test]

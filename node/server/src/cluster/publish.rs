@@ -58,6 +58,7 @@ pub(super) fn publish(control: &Control) {
         datacenter,
         formed,
         members,
+        found_members: control.found_members.borrow().clone(),
         not_serving_reason: not_serving.map(|reason| reason.to_string()),
         usable_after_epoch,
         closed: control.closed.borrow().clone(),

@@ -9,9 +9,10 @@ impl ClusterView {
     /// such cluster, or this node already belongs to it.
     pub fn admission_advice(&self) -> Option<String> {
         let own_address = &self.members.get(&self.me)?.peer_address;
-        let members = || self.members.iter().filter(|(_, member)| member.report.document > 0);
-        members().next().filter(|_| self.formed.is_none())?;
-        Some(match members().find(|(_, member)| member.peer_address == *own_address) {
+        let found = self.found_members.as_ref().filter(|_| self.formed.is_none())?;
+        let mut members =
+            self.members.iter().filter(|(node, _)| **node != self.me && found.contains(node));
+        Some(match members.find(|(_, member)| member.peer_address == *own_address) {
             Some((&lost, _)) => format!(
                 "This node is empty and has the address of a member. If that member's volume is \
                  lost, run `{}` against another member.",

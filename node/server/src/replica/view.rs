@@ -94,6 +94,8 @@ pub struct ClusterView {
     pub formed: Option<Arc<FormedCluster>>,
     /// All known members, including this node.
     pub members: BTreeMap<NodeId, MemberInfo>,
+    /// Until then, the members of the cluster that it has found. Gossip also knows former ones.
+    pub found_members: Option<Arc<BTreeSet<NodeId>>>,
     /// Set while this node serves no data.
     pub not_serving_reason: Option<String>,
     /// Whether this node has left the cluster, according to the cluster document. It then stores
@@ -123,6 +125,7 @@ impl ClusterView {
             datacenter: datacenter.to_string(),
             formed: None,
             members: BTreeMap::new(),
+            found_members: None,
             not_serving_reason: None,
             left: false,
             usable_after_epoch: Some(0),

@@ -109,12 +109,12 @@ fn disable_huge_pages() {
 /// Returns the exit code for a failed start. A full or failing disk is not corruption, because the
 /// same volume may start later.
 fn exit_code(error: &StartError) -> u8 {
-    use IdentityError::{Open, State, Tenures, Write};
+    use IdentityError::{Corrupted, Open, State, Tenures, Write};
     match error {
         StartError::Store(OpenError::Io(_))
         | StartError::Identity(Open(OpenError::Io(_)) | Write(_)) => EXIT_DISK,
         StartError::Store(OpenError::Damaged(_))
-        | StartError::Identity(Open(_) | State(_) | Tenures) => EXIT_DATA,
+        | StartError::Identity(Open(_) | Corrupted(_) | State(_) | Tenures) => EXIT_DATA,
         StartError::Upgrade(_) | StartError::Copy(_) => 2,
         _ => 1,
     }

@@ -27,7 +27,7 @@ use crate::cluster::ControlInbox;
 use crate::cluster::discovery::Discovery;
 use crate::cluster::stale_data::{StaleData, StaleMarker};
 use crate::cluster::tenures::Tenures;
-use crate::cluster::{Control, ControlHandle, generations, identity, time};
+use crate::cluster::{Control, ControlHandle, IdentityError, generations, identity, time};
 use crate::config::{AccessConfig, Config};
 use crate::coordinator;
 use crate::diagnosis::hot_keys::KeySampler;
@@ -80,17 +80,15 @@ pub fn open(
     world: &World,
     drain: watch::Receiver<bool>,
 ) -> Result<(Arc<NodeContext>, ControlParts), StartError> {
-    let (dir, access) = (&config.node.data_dir, access(&config.access)?);
+    let access = access(&config.access)?;
     let (world, volume) = &volume::open(&config, world);
-    let files = data_directory(dir, world)?;
-    identity::detect_lost_store(&files, &*world.disk, &dir.join("store"))?;
-    migrate::shut_out_older_versions(&*world.disk, &dir.join(identity::FILE), &dir.join("store"))?;
+    let files = open_small_files(&config, world)?;
     let secret = identity::cluster_secret(&files)?;
     let (repair, datacenter) = (&config.repair, &config.node.datacenter);
     let merkle = Arc::new(MerkleIndex::new(repair.enabled, repair.tree_bits, secret));
     let (usage, watches) = (Arc::new(UsageTracker::default()), Arc::new(Watches::default()));
     let observers = Arc::new(Observers(merkle.clone(), usage.clone(), watches.clone()));
-    let options = volume::fit(config.storage.options(dir.join("store")), world);
+    let options = volume::fit(config.storage.options(config.node.data_dir.join("store")), world);
     // The store locks the directory, so no other process uses it from here on.
     let store = Store::open(options, world.disk.clone(), world.maintenance.clone(), observers)?;
     let hint_store = open_hint_store(&config, world)?;
@@ -104,7 +102,7 @@ pub fn open(
     let replica = Replica::new((store, merkle), dots, world.clock.clone()).with_usage(usage);
     let replica = Arc::new(configure_replica(replica, &config, volume));
     replica.generation().restore(generation);
-    replica.clock().raise_fences(time::load_fences(&files)?);
+    replica.clock().raise_fences(time::load_fences(&files).map_err(IdentityError::from)?);
     let fallbacks = ByteCap { max_bytes: config.handoff.standins_max_bytes.0 };
     let hints = ByteCap { max_bytes: config.handoff.hints_max_bytes.0 };
     let requests = Arc::new(RequestStats::new(SlowLog::new(config.slow_log.clone())));
@@ -147,6 +145,15 @@ pub fn open(
     Ok((Arc::new(shared), parts))
 }
 
+/// Opens the data directory, and does what must precede opening the store.
+fn open_small_files(config: &Config, world: &World) -> Result<SmallFiles, StartError> {
+    let dir = &config.node.data_dir;
+    let files = data_directory(dir, world)?;
+    identity::detect_lost_store(&files, &*world.disk, &dir.join("store"))?;
+    migrate::shut_out_older_versions(&*world.disk, &dir.join(identity::FILE), &dir.join("store"))?;
+    Ok(files)
+}
+
 fn configure_replica(replica: Replica, config: &Config, volume: &Volume) -> Replica {
     let redis = &config.redis;
     replica
@@ -172,7 +179,7 @@ fn open_serial_state(
     files: &SmallFiles,
     random: u64,
 ) -> Result<Arc<coordinator::SerialState>, StartError> {
-    let acceptor = Acceptor::open(replica.clone(), files.clone())?;
+    let acceptor = Acceptor::open(replica.clone(), files.clone()).map_err(IdentityError::from)?;
     Ok(Arc::new(coordinator::SerialState::new(acceptor, random, config.reclaim.min_age.0)))
 }
 
@@ -202,23 +209,7 @@ pub fn control(
     world: &World,
     parts: ControlParts,
 ) -> Result<(Rc<Control>, ControlInbox), StartError> {
-    let config = &shared.config;
-    let mark = parts.acceptor.state().mark;
-    let me = LocalNode {
-        id: shared.identity.node,
-        boot: shared.identity.boot,
-        nonce: parts.nonce,
-        mark,
-        cluster: kvasir_core::id::ClusterId::nil(),
-        addresses: addresses(config),
-        labels: labels(config),
-        version: env!("CARGO_PKG_VERSION").to_string(),
-        document: None,
-        generation: shared.replica.generation().current(),
-    };
-    let settings: GossipConfig = config.gossip.settings();
-    let gossip = Gossip::new(me, config.node.seeds.clone(), settings)
-        .map_err(|e| StartError::Gossip(e.to_string()))?;
+    let (config, gossip) = (&shared.config, gossip(shared, &parts)?);
     let control = Control {
         identity: shared.identity,
         datacenter: config.node.datacenter.clone(),
@@ -257,6 +248,7 @@ pub fn control(
         failed: RefCell::new(None),
         pulling: Cell::new(false),
         fetching: RefCell::default(),
+        found_members: RefCell::default(),
         skipped_document: Cell::new(None),
         awaits_era: Cell::new(false),
         level_support: upgrade::level_support(config),
@@ -266,6 +258,26 @@ pub fn control(
         started: Instant::now(),
     };
     Ok((Rc::new(control), parts.inbox))
+}
+
+fn gossip(shared: &NodeContext, parts: &ControlParts) -> Result<Gossip, StartError> {
+    let config = &shared.config;
+    let mark = parts.acceptor.state().mark;
+    let me = LocalNode {
+        id: shared.identity.node,
+        boot: shared.identity.boot,
+        nonce: parts.nonce,
+        mark,
+        cluster: kvasir_core::id::ClusterId::nil(),
+        addresses: addresses(config),
+        labels: labels(config),
+        version: env!("CARGO_PKG_VERSION").to_string(),
+        document: None,
+        generation: shared.replica.generation().current(),
+    };
+    let settings: GossipConfig = config.gossip.settings();
+    Gossip::new(me, config.node.seeds.clone(), settings)
+        .map_err(|e| StartError::Gossip(e.to_string()))
 }
 
 /// Interval between the stores' clock ticks and health checks.

@@ -26,8 +26,12 @@ pub fn status(
     reports: &BTreeMap<NodeId, MoveReport>,
 ) -> Status {
     let now_ms = control.now_ms();
-    let members = control.gossip.borrow().members(now_ms);
+    let mut members = control.gossip.borrow().members(now_ms);
     let formed = control.formed.borrow();
+    if let Some(found) = control.found_members.borrow().as_ref().filter(|_| formed.is_none()) {
+        // Without a document, a former member would look like one that needs replacing.
+        members.retain(|member| member.status.is_up() || found.contains(&member.id));
+    }
     let inputs = StatusInputs {
         node: shared.identity.node,
         server_version: env!("CARGO_PKG_VERSION"),
