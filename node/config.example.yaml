@@ -194,8 +194,9 @@ storage:
   scrub_interval: 7d
   # Bytes per second that scrubbing reads.
   scrub_rate: 16MiB
-  # Disk space reserved for deletes and compaction, limited to a sixteenth of the volume. When less
-  # is free, other nodes store new values instead.
+  # Disk space that is set aside in a file for getting out of a full disk, limited to an eighth of
+  # the volume. Other nodes store new values instead once the free space beside it is below both
+  # this and a sixteenth of the volume.
   reserve: 64MiB
 
 # Hinted handoff: fallback replicas and hints stored for owners that are down.

@@ -49,7 +49,7 @@ fn backup_of_the_only_replica_names_its_corruption() {
     run(&format!(
         r#"{NODES}{HELPERS} start 1; kvasir init --nodes 1 --replicas 1; fill; halt 1
         flip data-1/store/tables/*.table 5000; start 1; soon says 'nodes 1 (1 up'
-        kvasir backup create nightly -r one >out 2>&1 || true
+        kvasir backup create nightly -r one --timeout 5s >out 2>&1 || true
         grep 'corrupted file' out; halt 1
         $(advised out | sed s/DIR/data-1/)
         kvasir recover --quarantine --accept-loss data-1
