@@ -168,12 +168,33 @@ fn failing_disk(status: &Status) -> Option<Advice> {
     {
         return Some(say(format!("node {} refuses writes: {reason}", short_id(node.id))));
     }
+    if let Some(advice) = target_without_room(status) {
+        return Some(advice);
+    }
     let full = status.nodes.iter().find(|node| node.disk_full && node.liveness.is_up())?;
+    let is_busy = status.operations.iter().any(|op| op.state == OperationState::Running);
     Some(say(format!(
-        "expand the volume of node {}, or add nodes; it then catches up on missed writes \
+        "expand the volume of node {}, or add nodes{}; it then catches up on missed writes \
          automatically",
-        short_id(full.id)
+        short_id(full.id),
+        if is_busy { " once the running operation has ended" } else { "" }
     )))
+}
+
+/// Adding nodes is no way out here, since only one operation moves data at a time.
+fn target_without_room(status: &Status) -> Option<Advice> {
+    let (OperationStatus { request, cancelling, forced, .. }, node) =
+        status.operations.iter().find_map(|op| Some((op, op.no_room.first()?)))?;
+    let (id, name) = (&request.id, short_id(*node));
+    let expand = format!("expand the volume of node {name}, and operation {id} goes on");
+    // Nothing is gained by cancelling an operation that restores the replicas of the cluster.
+    let restores = *forced
+        || matches!(request.kind, OperationKind::Replace | OperationKind::Rebuild)
+        || status.cluster.as_ref().is_some_and(|own| own.replication == request.replication);
+    Some(match restores || *cancelling {
+        true => say(expand),
+        false => run(format!("{expand}; or else take it back"), format!("kvasir ring cancel {id}")),
+    })
 }
 
 /// Advises a `command` that recreates the replicas of `node`, together with what it would lose.
@@ -182,7 +203,7 @@ fn recreate(status: &Status, node: NodeId, lead: &str, command: String) -> Advic
     if loss.acceptable().next().is_none() {
         return say(format!(
             "no intact replica is left of {}: bring back {}; if a volume is only corrupted, stop \
-             its node and keep the rest with `kvasir recover --quarantine --accept-loss`; \
+             its node and keep the rest with `kvasir recover --quarantine --accept-loss DIR`; \
              {LOST_MAJORITY}",
             named("partition", &loss.no_replica),
             nodes(&loss.nodes),

@@ -77,7 +77,7 @@ impl StatusInputs<'_> {
             nodes,
             operations: self
                 .ring
-                .map(|ring| active_operations(ring.document(), self.members))
+                .map(|ring| active_operations(ring.document(), self.members, reports))
                 .unwrap_or_default(),
         };
         if let Some(document) = self.ring.map(Ring::document) {
@@ -157,13 +157,17 @@ fn cluster_status(ring: &Ring, views: &BTreeMap<NodeId, &MemberView>) -> Cluster
 }
 
 /// Returns the running operations, and failed ones whose goal is still unmet.
-fn active_operations(document: &Document, members: &[MemberView]) -> Vec<OperationStatus> {
+fn active_operations(
+    document: &Document,
+    members: &[MemberView],
+    reports: &BTreeMap<NodeId, MoveReport>,
+) -> Vec<OperationStatus> {
     let is_listed = |(_, record): &(&String, &OperationRecord)| {
         record.is_running() || ending::is_unresolved_failure(document, record)
     };
     let records = document.operations.iter().filter(is_listed);
     let status = |(id, record): (&String, &OperationRecord)| {
-        OperationStatus::from_record(id, record).with_wait_reason(document, members)
+        OperationStatus::from_record(id, record).with_wait_reason(document, members, reports)
     };
     records.map(status).collect()
 }

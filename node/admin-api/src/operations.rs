@@ -9,14 +9,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
+use crate::health::member_health;
 use crate::problem::{Problem, code};
-use crate::{DatacenterStatus, Loss, MachineRisk, SharedMachine};
+use crate::{DatacenterStatus, Loss, MachineRisk, SharedMachine, text};
 use kvasir_core::gossip::{Labels, MemberView};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::IllegalChange;
 use kvasir_core::ring::document::record::{Operation, OperationRecord};
 use kvasir_core::ring::operation::ending;
-use kvasir_core::ring::operation::waiting::{self, MemberAvailability};
+use kvasir_core::ring::operation::reports::{MoveReport, ReplicaHealth};
+use kvasir_core::ring::operation::room::Shortfall;
+use kvasir_core::ring::operation::waiting::{self, Blocked, MemberAvailability, Observations};
 use kvasir_core::ring::operation::{self, OperationRefused};
 use kvasir_core::ring::planner::layout::PlanError;
 use kvasir_core::ring::{Document, Member, Partition};
@@ -215,6 +218,9 @@ pub struct OperationStatus {
     /// A human-readable reason why the operation is waiting or has failed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub message: Option<String>,
+    /// The nodes for which the operation waits because their volumes have no room.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub no_room: BTreeSet<NodeId>,
 }
 
 impl OperationStatus {
@@ -263,6 +269,7 @@ impl OperationStatus {
             cancelling,
             forced: operation.kind == OperationKind::Leave && record.replaces().is_some(),
             message: ending::failure_reason(record),
+            no_room: BTreeSet::new(),
         }
     }
 }
@@ -270,18 +277,35 @@ impl OperationStatus {
 impl OperationStatus {
     /// Sets `message` to the reason why the operation is waiting, if it is.
     #[must_use]
-    pub fn with_wait_reason(self, document: &Document, members: &[MemberView]) -> Self {
+    pub fn with_wait_reason(
+        self,
+        document: &Document,
+        members: &[MemberView],
+        reports: &BTreeMap<NodeId, MoveReport>,
+    ) -> Self {
         let node_state = |node: NodeId| match members.iter().find(|member| member.id == node) {
             Some(member) if member.is_serving() => {
-                MemberAvailability::Up(member.document.map_or(0, |document| document.epoch))
+                // A report is more recent than gossip.
+                let reported = reports.get(&node).map_or(0, |report| report.fenced);
+                MemberAvailability::Up(member.document.map_or(0, |own| own.epoch).max(reported))
             }
             Some(member) if member.status.is_up() => MemberAvailability::NotServing,
             _ => MemberAvailability::Unreachable,
         };
-        let record = document.operations.get(&self.request.id);
-        let wait_reason =
-            record.and_then(|record| waiting::blocked_reason(document, record, node_state));
-        Self { message: wait_reason.or(self.message), ..self }
+        let those = |has: fn(&MemberView) -> bool| {
+            members.iter().filter(|member| has(member)).map(|member| member.id).collect()
+        };
+        let observed = Observations {
+            availability: &node_state,
+            reports,
+            replicas: &ReplicaHealth::new(document, reports, member_health(members)),
+            full: those(|member| member.disk_full),
+            with_fallbacks: those(|member| member.has_fallback_replicas),
+        };
+        match waiting::blocked(document, &self.request.id, &observed) {
+            Some(Blocked { reason, no_room }) => Self { message: Some(reason), no_room, ..self },
+            None => self,
+        }
     }
 }
 
@@ -328,6 +352,20 @@ impl From<OperationRefused> for Problem {
             OperationRefused::Malformed(_) => Problem::new(code::BAD_REQUEST, detail),
             OperationRefused::Illegal(change) => change.into(),
         }
+    }
+}
+
+impl From<Shortfall> for Problem {
+    fn from(Shortfall { node, needed, room }: Shortfall) -> Self {
+        let name = text::short_id(node);
+        let detail = format!(
+            "node {name} would receive about {}, but its volume has room for {}",
+            text::bytes(needed),
+            text::bytes(room)
+        );
+        Problem::new(code::OPERATION_CONFLICT, detail)
+            .fact("rule", "no_room")
+            .hint(format!("expand the volume of node {name}, and try again"))
     }
 }
 

@@ -8,10 +8,9 @@ use crate::problem::{Problem, code};
 use crate::text::short_id;
 use crate::{Loss, NodeStatus, RecoverRequest, Status};
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::moves::Resize;
-use kvasir_core::ring::operation::recover::{Casualties, Unrecoverable};
+use kvasir_core::ring::operation::recover::{Casualties, Unrecoverable, is_merge_stuck};
 use kvasir_core::ring::operation::reports::{MoveReport, ReplicaHealth};
-use kvasir_core::ring::{Document, OperationKind, Partition};
+use kvasir_core::ring::{Document, OperationKind};
 
 /// Response of `POST /v1/cluster/recover`, with or without `?dryRun=true`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,7 +74,7 @@ impl From<Unrecoverable> for Problem {
             Unrecoverable::NoData => ("no_data", "restore a backup into a new cluster"),
             Unrecoverable::Corrupted(..) => (
                 "corrupted",
-                "first stop that node, and run `kvasir recover --quarantine --accept-loss` on it",
+                "first stop that node, and run `kvasir recover --quarantine --accept-loss DIR` on its data directory",
             ),
         };
         Self::new(code::RECOVERY_REFUSED, refused.to_string()).fact("rule", rule).hint(hint)
@@ -118,11 +117,6 @@ impl Status {
 
     /// Whether no ordinary operation can make up for the replicas that are missing.
     pub(crate) fn needs_recovery(&self, document: &Document, replicas: &ReplicaHealth) -> bool {
-        let mut entries = Partition::all(document.partition_bits).zip(&document.table);
-        let is_merge_stuck = entries.any(|(partition, entry)| {
-            entry.resize == Some(Resize::Recovering)
-                && entry.holders().any(|(_, holder)| !replicas.is_intact(partition, holder))
-        });
         let has_last_replica = |node: &NodeStatus| {
             node.is_rolled_back()
                 && self.losses.get(&node.id).is_some_and(|loss| !loss.no_replica.is_empty())
@@ -130,7 +124,9 @@ impl Status {
         document.feature_level >= kvasir_core::ring::FeatureLevel::OLDEST
             && document.members.contains_key(&self.answered_by)
             && self.members().any(|node| node.liveness.is_up() && node.partitions > 0)
-            && (self.lacks_votes() || is_merge_stuck || self.members().any(has_last_replica))
+            && (self.lacks_votes()
+                || is_merge_stuck(document, replicas)
+                || self.members().any(has_last_replica))
     }
 
     /// Completes the sentence "what is left ...".

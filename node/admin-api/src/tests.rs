@@ -75,6 +75,7 @@ fn operation_request_and_status() {
         moved_bytes: 0,
         cancelling: false,
         message: None,
+        no_room: BTreeSet::new(),
         forced: false,
     };
     assert_eq!(

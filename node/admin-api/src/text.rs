@@ -6,6 +6,7 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::operation::loss::Loss;
+use unit_prefix::NumberPrefix;
 
 /// Returns a name as text if it is UTF-8, and as base64 otherwise.
 pub fn text_or_base64(name: &[u8]) -> (Option<&str>, Option<String>) {
@@ -38,6 +39,14 @@ pub fn grouped(number: u64) -> String {
         out.push(digit);
     }
     out
+}
+
+/// Formats a size with a binary unit and one decimal.
+pub fn bytes(count: u64) -> String {
+    match NumberPrefix::binary(count as f64) {
+        NumberPrefix::Standalone(_) => format!("{count} B"),
+        NumberPrefix::Prefixed(prefix, value) => format!("{value:.1} {prefix}B"),
+    }
 }
 
 pub fn short_id(id: NodeId) -> String {

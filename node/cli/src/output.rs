@@ -9,9 +9,9 @@ use clap::ValueEnum;
 use comfy_table::presets::NOTHING;
 use comfy_table::{CellAlignment, Table};
 use console::Term;
+pub use kvasir_admin_api::text::bytes;
 pub use kvasir_admin_api::text::{age, grouped};
 use serde::Serialize;
-use unit_prefix::NumberPrefix;
 
 use super::failure::{Exit, Failure};
 use super::sanitize::escaped;
@@ -92,14 +92,6 @@ pub fn confirm(question: &str) -> Result<bool, Failure> {
 /// Formats a number with a noun whose plural ends in s: `1 key`, `2,000 keys`.
 pub fn counted(number: u64, noun: &str) -> String {
     format!("{} {noun}{}", grouped(number), if number == 1 { "" } else { "s" })
-}
-
-/// Formats a size with a binary unit and one decimal.
-pub fn bytes(count: u64) -> String {
-    match NumberPrefix::binary(count as f64) {
-        NumberPrefix::Standalone(_) => format!("{count} B"),
-        NumberPrefix::Prefixed(prefix, value) => format!("{value:.1} {prefix}B"),
-    }
 }
 
 /// Formats a key or value on one line of at most `width` characters, in hex if not printable.

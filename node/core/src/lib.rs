@@ -32,6 +32,7 @@ pub mod invariants;
 pub mod limits;
 pub mod list;
 pub mod merkle;
+pub mod planted;
 pub mod quorum;
 pub mod reclaim;
 pub mod redis;

@@ -79,6 +79,12 @@ pub enum Bug {
     MergeUnderLease,
     /// No space is set aside for the cluster document, and a node that cannot store it stays ready.
     DocumentNeedsFreeSpace,
+    /// The merge of a recovery waits for a corrupted holder, whose rebuild waits for the merge.
+    MergeAwaitsCorrupted,
+    /// A node receives replicas until its disk is full, and tells nobody.
+    FillTarget,
+    /// The way back from a cancelled change of factors also evens out the table.
+    UndoRebalances,
 }
 
 /// The planted bug and disabled repair mechanisms of a test, if any.
@@ -104,7 +110,13 @@ impl Planted {
         #[cfg(feature = "planted-bugs")]
         {
             CURRENT.set(self);
-            kvasir_core::redis::planted::RANK_AS_TIME.set(self.bug == Some(Bug::RankAsTime));
+            use kvasir_core::planted::{Bug as CoreBug, plant};
+            plant(match self.bug {
+                Some(Bug::RankAsTime) => Some(CoreBug::RankAsTime),
+                Some(Bug::MergeAwaitsCorrupted) => Some(CoreBug::MergeAwaitsCorrupted),
+                Some(Bug::UndoRebalances) => Some(CoreBug::UndoRebalances),
+                _ => None,
+            });
         }
         assert_eq!(current(), self, "this needs `--features planted-bugs`");
     }

@@ -77,6 +77,9 @@ fn line(status: &OperationStatus, baseline: (u32, u64), elapsed: Duration) -> St
         let time = seconds * f64::from(left) / f64::from(done);
         line += &format!(", about {} left", age(Duration::from_secs_f64(time)));
     }
+    if let Some(reason) = &status.message {
+        line += &format!("; {}", escaped(reason));
+    }
     line
 }
 

@@ -128,8 +128,7 @@ impl<'a> Expiries<'a> {
 
     /// Whether a setting was made after all expiries, and so belongs to the key's current contents.
     pub fn precede(&self, setting: &TtlSetting) -> bool {
-        #[cfg(feature = "planted-bugs")]
-        if super::planted::RANK_AS_TIME.get() {
+        if crate::planted::is_planted(crate::planted::Bug::RankAsTime) {
             return Some(setting.rank.timestamp) > self.last().map(|expiry| expiry.timestamp);
         }
         !self.removes_until(setting.since(self.timeline))

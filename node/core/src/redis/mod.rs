@@ -29,8 +29,6 @@ mod latest;
 pub mod list;
 pub mod number;
 mod outline;
-#[cfg(feature = "planted-bugs")]
-pub mod planted;
 pub mod pop;
 pub mod properties;
 pub mod resolve;

@@ -10,6 +10,7 @@
 //! A field that was added later is omitted while it is empty, so that stored documents keep their
 //! hash and older nodes can read them. It may be set only at its [`feature_level`].
 
+pub mod arrivals;
 pub mod buckets;
 pub mod check;
 pub mod clear;

@@ -22,6 +22,7 @@ pub mod planner;
 pub mod fixtures;
 
 pub use consistent_hash::key_hash;
+pub use document::arrivals::Arrivals;
 pub use document::buckets::{BucketError, SettingsChange};
 pub use document::check::InvalidDocument;
 pub use document::feature_level::{FeatureLevel, LevelSupport};

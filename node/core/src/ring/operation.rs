@@ -7,6 +7,7 @@
 
 pub mod driver;
 pub mod ending;
+mod limits;
 pub mod loss;
 pub(super) mod posting;
 pub mod recover;
@@ -14,6 +15,7 @@ pub(super) mod refused;
 pub mod reports;
 pub mod reshaping;
 mod resizing;
+pub mod room;
 pub mod takeover;
 pub mod transitions;
 pub mod waiting;

@@ -6,6 +6,8 @@
 //! second while chunks arrive, and again after streams complete. The report does not wait for that
 //! save, since a lost cursor only causes duplicate chunks, which are harmless.
 //!
+//! A move that can be reverted stops before the disk is full, since clients' writes depend on it.
+//!
 //! `moves.rate` limits bytes per second. The rate is reduced while clients of either node are
 //! waiting (`kvasir_core::hinted_handoff::AdaptiveThrottle`).
 
@@ -19,11 +21,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::join_all;
 use futures_util::stream::{self, StreamExt};
-use kvasir_core::ring::{Document, Durability, Partition};
+use kvasir_core::ring::{Document, Durability, OperationRecord, Partition};
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
 use crate::peer::{Peers, Reply, Request};
+use crate::planted::{Bug, is_planted};
 use crate::replica::moving::{self, TransferId};
 use crate::replica::{ClusterView, MoveTracker, Replica, SharedView};
 use crate::small_files::{SmallFileError, SmallFiles};
@@ -37,6 +40,8 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a source in this data center may take to be fenced, before a remote one sends the bulk.
 const NEAR_SOURCE_WAIT: Duration = Duration::from_secs(1);
+/// Long enough for the free space to be measured again.
+const REMEASURE_WAIT: Duration = Duration::from_millis(1_200);
 const CONCURRENT_PARTITIONS: usize = 4;
 /// Progress is reported after this many partitions, since a recovery begins with all at once.
 const PARTITIONS_PER_FLUSH: usize = 16;
@@ -76,6 +81,8 @@ enum StreamError {
     DataLost,
     #[error("the move has ended")]
     Obsolete,
+    #[error("the volume has no room")]
+    NoRoom,
     #[error("local replica: {0}")]
     Local(String),
 }
@@ -101,6 +108,12 @@ impl PartitionStreamer {
             idle_for = current.filter(|_| tasks.is_empty());
             let wanted = BTreeSet::from_iter(&tasks);
             self.tracker.retain(|done| wanted.contains(done));
+            if tasks.is_empty() {
+                self.tracker.obstacles().record_progress();
+            }
+            if !document.operations.values().any(OperationRecord::is_running) {
+                self.tracker.obstacles().end_pause();
+            }
             let partitions = Vec::from_iter(tasks.chunk_by(|a, b| a.0 == b.0));
             for batch in partitions.chunks(PARTITIONS_PER_FLUSH) {
                 let pulls = stream::iter(batch)
@@ -111,12 +124,12 @@ impl PartitionStreamer {
     }
 
     async fn report(&self, completed: Vec<CompletedStream>) {
-        if completed.is_empty() {
-            return;
-        }
+        let Some(CompletedStream { task: (partition, ..), .. }) = completed.first() else { return };
         // Clients may have written at weaker durabilities meanwhile. Sync those writes too,
         // since the old owner may drop its replica once the stream is reported.
         if let Err(error) = self.replica.store().flush().await {
+            let failure = format!("sync them to disk: {error}");
+            self.tracker.obstacles().record_failure(Instant::now(), *partition, failure);
             return tracing::warn!(%error, "cannot sync streamed partitions to disk");
         }
         for CompletedStream { task, bytes } in completed {
@@ -206,6 +219,15 @@ impl PartitionStreamer {
                     .bad_chunks
                     .fetch_add(u64::from(matches!(error, StreamError::Checksum)), Relaxed);
                 tracing::debug!(%partition, from = %source.node, %error, "partition streaming interrupted");
+                // The status of the operation names the other causes itself.
+                if !matches!(
+                    error,
+                    StreamError::Down | StreamError::DataLost | StreamError::Obsolete
+                ) {
+                    let failure =
+                        format!("copy partition {partition} from node {}: {error}", source.node);
+                    self.tracker.obstacles().record_failure(Instant::now(), partition, failure);
+                }
                 None
             }
         }
@@ -219,6 +241,7 @@ impl PartitionStreamer {
                 return Err(StreamError::DataLost);
             }
             let view = self.views.load();
+            self.check_room(partition, 0).await?;
             let address = view.reachable(source.node).ok_or(StreamError::Down)?.to_string();
             let request = self.next_request(&view, task).await?;
             let deadline = Instant::now() + CHUNK_TIMEOUT;
@@ -238,6 +261,7 @@ impl PartitionStreamer {
                 return Err(StreamError::Checksum);
             }
             let (entries, next) = chunk;
+            self.check_room(partition, chunk_bytes).await?;
             // A move may finish without this stream, and reclaim then resumes.
             if !moving::is_incoming(&self.views.load(), task) {
                 return Err(StreamError::Obsolete);
@@ -250,6 +274,27 @@ impl PartitionStreamer {
             tokio::time::sleep(Duration::from_millis(source_pause_ms).min(PAUSE_MAX)).await;
             self.throttle(chunk_bytes).await;
         }
+    }
+
+    /// Fails if a move that can be reverted has no room for this many more bytes.
+    async fn check_room(&self, partition: Partition, bytes: u64) -> Result<(), StreamError> {
+        if !moving::is_revertible(&self.views.load(), partition) || is_planted(Bug::FillTarget) {
+            return Ok(());
+        }
+        let disk = self.replica.disk_reserve();
+        if self.tracker.obstacles().is_out_of_room(Instant::now(), disk.total()) {
+            return Err(StreamError::NoRoom);
+        }
+        let fits = || 2 * bytes <= disk.room_for_replicas();
+        // What was received last is counted twice, until it has left the commit log.
+        if !fits() && self.replica.store().flush().await.is_ok() {
+            tokio::time::sleep(REMEASURE_WAIT).await;
+        }
+        if fits() {
+            return Ok(());
+        }
+        self.tracker.obstacles().run_out_of_room(Instant::now(), disk.total());
+        Err(StreamError::NoRoom)
     }
 
     /// Waits until the rate limit covers a received chunk.

@@ -97,6 +97,7 @@ fn apply_document(control: &Control, document: SealedDocument) {
     control.me.set_document(document.cluster_id, document.epoch, document.hash().0);
     tracing::info!(epoch = document.epoch, hash = %document.hash(), "cluster document applied");
     control.replica.adopt(&document);
+    control.arrivals.borrow_mut().update(&document, control.identity.node);
     *control.formed.borrow_mut() = Some(Arc::new(FormedCluster::new(document)));
     control.closed.replace(Arc::default());
     control.awaits_era.set(false);

@@ -6,6 +6,9 @@
 //! updates the Merkle tree, and removes the note. A crash leaves the note, and the drop is
 //! idempotent. Fallback replicas are in another store and are not affected.
 //!
+//! What this node has copied for a move that is then reverted is dropped likewise. Those notes are
+//! only in memory, and are taken again from the stored document after a restart.
+//!
 //! A drop cannot hit data that this node regains later. The control thread checks the current
 //! document and applies the drop without yielding, and such data needs a later document.
 
@@ -13,8 +16,8 @@ use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-use kvasir_core::ring::{Document, Handovers};
-use kvasir_storage::Durability;
+use kvasir_core::ring::{Document, Handovers, Partition};
+use kvasir_storage::{Durability, Ticket, WriteError};
 
 use super::control::Control;
 use super::identity::HANDOVERS_FILE;
@@ -51,10 +54,36 @@ pub(super) async fn run(control: Rc<Control>) {
         // merely left the cluster has handed everything over, and can clean up.
         let is_trusted =
             matches!(not_serving_reason(&control), None | Some(NotServingReason::NotMember { .. }));
-        if is_trusted && !drop_moved_replicas(&control).await {
+        if !is_trusted {
+            continue;
+        }
+        drop_reverted_copies(&control).await;
+        if !drop_moved_replicas(&control).await {
             return;
         }
     }
+}
+
+async fn drop_reverted_copies(control: &Control) {
+    let Some(document) = control.newest() else { return };
+    let reverted = control.arrivals.borrow().reverted(&document, control.identity.node);
+    if reverted.is_empty() || control.views.fenced() < document.epoch {
+        return;
+    }
+    let drops = Vec::from_iter(reverted.iter().map(|partition| drop_replica(control, *partition)));
+    for (partition, drop) in reverted.into_iter().zip(drops) {
+        match drop.await {
+            // With a newer document, the note may be that of another move.
+            Ok(()) if control.epoch() != document.epoch => {}
+            Ok(()) => control.arrivals.borrow_mut().forget(partition),
+            Err(error) => tracing::warn!(%error, %partition, "cannot remove a partial replica yet"),
+        }
+    }
+}
+
+fn drop_replica(control: &Control, partition: Partition) -> Ticket<Result<(), WriteError>> {
+    let (first, end) = moving::key_range(partition);
+    control.replica.store().drop_range(&first, end.as_ref(), Durability::Group)
 }
 
 /// Drops the replicas whose move is complete. Returns false if the node must stop.
@@ -65,11 +94,7 @@ async fn drop_moved_replicas(control: &Control) -> bool {
     if completed.is_empty() || control.views.fenced() < document.epoch {
         return true;
     }
-    let store = control.replica.store();
-    let drops = completed.iter().map(|(partition, _)| {
-        let (first, end) = moving::key_range(*partition);
-        store.drop_range(&first, end.as_ref(), Durability::Group)
-    });
+    let drops = completed.iter().map(|(partition, _)| drop_replica(control, *partition));
     let drops: Vec<_> = drops.collect();
     let mut removed = Vec::new();
     for (moved, drop) in completed.into_iter().zip(drops) {

@@ -10,7 +10,8 @@ use std::time::Duration;
 use kvasir_core::consensus::Acceptor;
 use kvasir_core::gossip::{DocumentId, Gossip};
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{Document, Handovers, LevelSupport, Partition, SealedDocument};
+use kvasir_core::ring::operation::reports::MoveReport;
+use kvasir_core::ring::{Arrivals, Document, Handovers, LevelSupport, Partition, SealedDocument};
 use rand::rngs::SmallRng;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
@@ -50,6 +51,9 @@ pub struct Control {
     pub tenures: RefCell<Tenures>,
     /// The replicas that are moving or have moved to other nodes, and are not removed yet.
     pub handovers: RefCell<Handovers>,
+    pub arrivals: RefCell<Arrivals>,
+    /// The latest reports on moves, while this node drives an operation.
+    pub driver_reports: RefCell<BTreeMap<NodeId, MoveReport>>,
     /// This node's progress in the moves of its partitions.
     pub moving: Arc<MoveTracker>,
     pub formed: RefCell<Option<Arc<FormedCluster>>>,

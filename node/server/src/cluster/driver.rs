@@ -72,6 +72,7 @@ use super::ballots;
 use super::control::Control;
 use super::serving_status::not_serving_reason;
 use crate::peer::{Reply, Request};
+use crate::replica::moving::decode_report;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 pub(super) const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -81,11 +82,12 @@ pub(super) async fn run(control: Rc<Control>) {
         tokio::time::sleep(POLL_INTERVAL).await;
         let Some(document) = control.newest().filter(|document| is_driver(&control, document))
         else {
+            control.driver_reports.take();
             continue;
         };
         let newcomers = newcomers(&document);
         let reports_by_node =
-            fetch_reports(&control, &nodes_to_poll(&document) | &newcomers, REPORT_TIMEOUT).await;
+            fetch_reports(&control, nodes_to_poll(&document), REPORT_TIMEOUT).await;
         let members = control.gossip.borrow().members(control.now_ms());
         let has_started = |node| {
             !newcomers.contains(node)
@@ -93,10 +95,9 @@ pub(super) async fn run(control: Rc<Control>) {
         };
         let alive = members.iter().filter(|m| m.is_local || m.status == MemberStatus::Alive);
         let health = member_health(alive.filter(|m| has_started(&m.id)));
-        let Some(child) = next_child(&document, &reports_by_node, health, &MoveLimits::default())
-        else {
-            continue;
-        };
+        let child = next_child(&document, &reports_by_node, health, &MoveLimits::default());
+        control.driver_reports.replace(reports_by_node);
+        let Some(child) = child else { continue };
         if let Some(leaver) = leaver_with_fallbacks(&members, &document, &child) {
             tracing::debug!(%leaver, "the leaving node remains a member until its fallback replicas are handed off");
             continue;
@@ -165,13 +166,13 @@ pub async fn fetch_reports(
 /// Fetches a node's move progress and lost replicas. Returns `None` if it does not respond.
 async fn fetch_report(control: &Control, node: NodeId, timeout: Duration) -> Option<MoveReport> {
     if node == control.identity.node {
-        return Some(control.moving.report(&control.views, control.replica.store()));
+        return Some(control.moving.report(&control.views, &control.replica));
     }
     let address = control.views.load().reachable(node)?.to_string();
     let deadline = Instant::now() + timeout;
     let call = control.peers.call(Some(node), &address, None, Request::MoveReport, deadline);
     match call.await {
-        Ok(Reply::MoveReport(bytes)) => postcard::from_bytes(&bytes).ok(),
+        Ok(Reply::MoveReport(bytes)) => decode_report(&bytes),
         _ => None,
     }
 }

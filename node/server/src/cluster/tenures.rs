@@ -12,6 +12,7 @@
 use std::collections::BTreeMap;
 
 use kvasir_core::id::NodeId;
+use kvasir_core::ring::document::recoveries::era_start;
 use kvasir_core::ring::moves::{self, ReplicaAction, Resize};
 use kvasir_core::ring::{Document, Partition, Slot};
 
@@ -59,8 +60,13 @@ impl Tenures {
         partition: Partition,
         floor: u64,
     ) -> bool {
-        let moving = document.entry(partition).and_then(|entry| entry.moving());
-        moving.is_some_and(|(_, slot)| {
+        let Some(entry) = document.entry(partition) else { return false };
+        // In the merge of a recovery, only a corrupted holder gets a tenure after the first epoch.
+        if entry.resize == Some(Resize::Recovering) {
+            let recovered = era_start(document.epoch);
+            return Some(floor) < recovered && entry.tenure(me) > recovered;
+        }
+        entry.moving().is_some_and(|(_, slot)| {
             slot.named_nodes().all(|node| node == me)
                 && slot.since > floor
                 && slot.since <= self.recorded(partition).unwrap_or(1)

@@ -129,7 +129,7 @@ impl PeerService {
                 self.send_chunk((partition, since, from), (resume_at, Some(known))).await
             }
             Request::Time => Ok(Reply::Time(self.worker.replica.clock().reading())),
-            Request::MoveReport => self.report_moves(),
+            Request::MoveReport => Ok(self.report_moves()),
             Request::Usage { epoch, selection } => self.usage(from, epoch, &selection).await,
             Request::PopReport { bucket } => Ok(Reply::PopReport(self.worker.pop_report(&bucket))),
             Request::Script(request) => self.script(from, request),
@@ -225,12 +225,10 @@ impl PeerService {
         }))
     }
 
-    fn report_moves(&self) -> Result<Reply, Refusal> {
+    fn report_moves(&self) -> Reply {
         let worker = &self.worker;
-        let report = self.moving.report(&worker.views, worker.replica.store());
-        let bytes = postcard::to_vec(&report)
-            .map_err(|e| Refusal::Unknown(format!("cannot encode the report: {e}")))?;
-        Ok(Reply::MoveReport(bytes.into()))
+        let report = self.moving.report(&worker.views, &worker.replica);
+        Reply::MoveReport(moving::encode_report(&report).into())
     }
 
     /// Returns a page of a partition, from owned data or from fallback replicas.

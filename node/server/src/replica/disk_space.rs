@@ -105,6 +105,13 @@ impl DiskReserve {
         self.room.load(Relaxed)
     }
 
+    /// Returns the bytes that new replicas may take. They leave two more margins to the writes of
+    /// clients, so that a disk that was full for a moment recovers. What was admitted since the last
+    /// update may be in the log and in a table.
+    pub fn room_for_replicas(&self) -> u64 {
+        self.room().saturating_sub(2 * (self.margin() + self.admitted.load(Relaxed)))
+    }
+
     /// Returns the volume's size in bytes, once known.
     pub fn total(&self) -> Option<u64> {
         Some(self.total.load(Relaxed)).filter(|total| *total > 0)

@@ -18,6 +18,7 @@ mod error;
 pub mod generation;
 pub mod hint_store;
 pub mod hint_usage;
+mod intake;
 mod largest;
 pub mod local;
 mod lookup;

@@ -17,19 +17,22 @@ use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::merkle::{Known, TreeKey};
 use kvasir_core::ring::moves::chunk;
-use kvasir_core::ring::moves::{Holder, LocalReplica, ReplicaCondition, SlotStage};
-use kvasir_core::ring::operation::driver::{CopiedReplica, LostReplica, MoveReport};
+use kvasir_core::ring::moves::{Holder, LocalReplica, ReplicaCondition, Resize, SlotStage};
+use kvasir_core::ring::operation::driver::{CopiedReplica, Intake, LostReplica, MoveReport};
 use kvasir_core::ring::{Document, Partition, PartitionEntry, Slot};
 use kvasir_storage::{LostRange, Store, TableKey};
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 
 use super::error::LocalError;
+use super::intake::Obstacles;
 use super::local::Replica;
 use super::move_stats::MoveStats;
 use super::transfer::convert_stored;
 pub use super::usage::key_range;
 use super::view::{ClusterView, SharedView};
 use crate::peer::frame::BODY_MAX_BYTES;
+use crate::planted::{Bug, is_planted};
 
 const CHUNK_ENTRIES: usize = 256;
 /// The most entries that one request of a replace compares.
@@ -61,6 +64,7 @@ pub struct TransferCursor {
 #[derive(Debug)]
 pub struct MoveTracker {
     transfers: Mutex<BTreeMap<TransferId, TransferCursor>>,
+    obstacles: Mutex<Obstacles>,
     pub stats: MoveStats,
 }
 
@@ -70,7 +74,15 @@ impl MoveTracker {
     pub fn new(bytes_per_s: u64, stored: Option<&[u8]>) -> Self {
         let transfers =
             stored.and_then(|bytes| postcard::from_bytes(bytes).ok()).unwrap_or_default();
-        Self { transfers: Mutex::new(transfers), stats: MoveStats::new(bytes_per_s) }
+        Self {
+            transfers: Mutex::new(transfers),
+            obstacles: Mutex::default(),
+            stats: MoveStats::new(bytes_per_s),
+        }
+    }
+
+    pub fn obstacles(&self) -> MutexGuard<'_, Obstacles> {
+        self.obstacles.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn transfers(&self) -> MutexGuard<'_, BTreeMap<TransferId, TransferCursor>> {
@@ -90,6 +102,7 @@ impl MoveTracker {
         let mut transfers = self.transfers();
         let cursor = transfers.entry(transfer).or_default();
         (cursor.next, cursor.bytes) = (Some(next), cursor.bytes + bytes);
+        self.obstacles().record_progress();
     }
 
     /// Records that the last chunk, of `bytes` bytes, is stored and synced. The source sent the
@@ -99,6 +112,7 @@ impl MoveTracker {
         let cursor = transfers.entry(transfer).or_default();
         (cursor.next, cursor.bytes, cursor.complete) = (None, cursor.bytes + bytes, true);
         self.stats.copied.fetch_add(1, Relaxed);
+        self.obstacles().record_progress();
     }
 
     /// Keeps only the `wanted` transfers. Returns whether any was removed.
@@ -110,9 +124,10 @@ impl MoveTracker {
     }
 
     /// Builds the report for the operation's driver. It lists only complete, intact transfers.
-    pub fn report(&self, views: &SharedView, store: &Store) -> MoveReport {
+    pub fn report(&self, views: &SharedView, replica: &Replica) -> MoveReport {
         let view = views.load();
-        let lost = lost_replicas(&view, store);
+        let lost = lost_replicas(&view, replica.store());
+        let intake = self.intake(&view, replica, lost.is_empty());
         let is_intact = |transfer: &CopiedReplica| {
             view.usable_after_epoch.is_some_and(|usable_after| transfer.since > usable_after)
                 && lost.iter().all(|replica| replica.partition != transfer.partition)
@@ -127,8 +142,35 @@ impl MoveTracker {
             || view.formed.iter().any(|formed| formed.ring.document().owns_anything(view.me));
         let fenced =
             if view.usable_after_epoch.is_some() || owns_data() { views.fenced() } else { 0 };
-        MoveReport { fenced, copied: copied.filter(is_intact).collect(), lost }
+        MoveReport { fenced, copied: copied.filter(is_intact).collect(), lost, intake }
     }
+
+    fn intake(&self, view: &ClusterView, replica: &Replica, is_whole: bool) -> Intake {
+        if is_planted(Bug::FillTarget) {
+            return Intake::default();
+        }
+        let table = view.formed.iter().flat_map(|formed| &formed.ring.document().table);
+        let held = table.filter(|entry| entry.contains_node(view.me)).count() as u64;
+        let (stats, disk) = (replica.store().stats(), replica.disk_reserve());
+        let (obstacles, now) = (self.obstacles(), Instant::now());
+        let is_full = replica.is_full() || obstacles.is_out_of_room(now, disk.total());
+        Intake {
+            room: disk.total().map(|_| if is_full { 0 } else { disk.room_for_replicas() }),
+            replica_bytes: (stats.table_bytes + stats.memtable_bytes)
+                .checked_div(held)
+                .filter(|_| is_whole),
+            failure: obstacles.failure(now),
+        }
+    }
+}
+
+pub fn encode_report(report: &MoveReport) -> Vec<u8> {
+    postcard::to_vec(&(report, &report.intake)).expect("numbers and text always encode")
+}
+
+pub fn decode_report(bytes: &[u8]) -> Option<MoveReport> {
+    let (report, rest) = postcard::take_from_bytes(bytes).ok()?;
+    Some(MoveReport { intake: postcard::from_bytes(rest).unwrap_or_default(), ..report })
 }
 
 /// Returns this node's replicas that must be rebuilt: those whose tenure began no later than
@@ -211,6 +253,18 @@ fn transfers_into(partition: Partition, entry: &PartitionEntry, me: NodeId) -> V
 pub fn is_incoming(view: &ClusterView, transfer: TransferId) -> bool {
     let entry = view.formed.as_ref().and_then(|formed| formed.ring.document().entry(transfer.0));
     entry.is_some_and(|entry| transfers_into(transfer.0, entry, view.me).contains(&transfer))
+}
+
+/// Whether writes to the partition count only if this node stores them, although it is not yet needed
+/// as a holder. The driver then reverts the move if the node has no room.
+pub fn is_revertible(view: &ClusterView, partition: Partition) -> bool {
+    let entry = view.formed.as_ref().and_then(|formed| formed.ring.document().entry(partition));
+    entry.is_some_and(|entry| {
+        entry.resize == Some(Resize::Adding(view.me))
+            || entry
+                .moving()
+                .is_some_and(|(_, slot)| matches!(slot.stage(), SlotStage::Copying { .. }))
+    })
 }
 
 pub fn is_intact(store: &Store, partition: Partition) -> bool {
@@ -372,6 +426,16 @@ mod tests {
         assert_eq!(restored.cursor(&transfer(7)), TransferCursor::default());
         let broken = MoveTracker::new(1 << 20, Some(b"\xff\xff\xff"));
         assert_eq!(broken.cursor(&transfer(8)), TransferCursor::default(), "it is copied again");
+    }
+
+    #[test]
+    fn report_is_understood_with_and_without_its_intake() {
+        let intake = Intake { room: Some(7), replica_bytes: Some(3), failure: None };
+        let report = MoveReport { fenced: 9, intake, ..MoveReport::default() };
+        assert!(encode_report(&report).starts_with(&[9, 0, 0]));
+        assert_eq!(decode_report(&encode_report(&report)), Some(report.clone()));
+        let older = MoveReport { intake: Intake::default(), ..report };
+        assert_eq!(decode_report(&[9, 0, 0]), Some(older));
     }
 
     #[test]

@@ -223,6 +223,8 @@ pub fn control(
         hint_store: shared.hint_store.clone(),
         tenures: RefCell::new(parts.tenures),
         handovers: RefCell::new(parts.handovers),
+        arrivals: RefCell::default(),
+        driver_reports: RefCell::default(),
         moving: shared.moves.clone(),
         formed: RefCell::new(None),
         net: world.net.clone(),

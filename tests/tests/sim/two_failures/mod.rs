@@ -2,6 +2,7 @@
 //! `SAFE` with every write that a surviving replica held.
 
 mod administrator;
+mod operations;
 mod recovery;
 mod restore;
 mod world;

@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use hyper::Method;
+use kvasir::planted::Planted;
 use kvasir_admin_api::Status;
 use kvasir_storage::disk::memory::Crash;
 use kvasir_storage::{Disk, MemoryDisk, Space};
@@ -60,9 +61,14 @@ fn value(key: u64) -> Vec<u8> {
 
 impl World {
     pub async fn new(seed: u64, layout: Layout, settings: &[&str]) -> Self {
+        Self::with(Planted::default(), seed, layout, settings).await
+    }
+
+    pub async fn with(planted: Planted, seed: u64, layout: Layout, settings: &[&str]) -> Self {
         let sites = layout.iter().enumerate().flat_map(|(site, (nodes, _))| vec![site; *nodes]);
         let sites = Vec::from_iter(sites.chain([0]));
         let mut sim = Sim::new(seed, sites.len(), &[SETTINGS, settings].concat());
+        sim.planted = planted;
         for (host, site) in sites.iter().enumerate() {
             sim.set_datacenter(host, &format!("dc{site}"));
         }
@@ -115,7 +121,8 @@ impl World {
         for key in &self.expected {
             let get =
                 HttpRequest::new(Method::GET, format!("/v1/kv/b/{key}?r={level}&sloppy=false"));
-            let read = client.send(&self.sim.servers()[host], get).await.expect("a response");
+            let read = client.send(&self.sim.servers()[host], get).await;
+            let read = read.expect("a ready node does not answer");
             assert!(read.body == value(*key), "key {key} at {level}: status {}", read.status);
         }
     }

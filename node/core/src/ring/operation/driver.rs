@@ -8,14 +8,15 @@
 //! harm.
 //!
 //! - A move begins when the nodes that it needs are up, the partition's replicas in its data center
-//!   are intact, and both of its nodes are within the [`MoveLimits`].
+//!   are intact, its target has room, and both of its nodes are within the [`MoveLimits`].
 //! - The replica of a replaced or rebuilt node is recreated, whichever operation planned the move,
 //!   once enough other holders report theirs as intact ([`super::loss`] has the way out). A move
 //!   that loses those sources later does not count toward the limits.
 //! - A move that cannot succeed is dropped: its target is no longer a member or conflicts with a
 //!   replica that stays ([`super::ending`] has the consequences).
-//! - In step 1, a move is cancelled and retried later if the owner of another slot is suspected. It
-//!   is cancelled permanently if its operation is cancelled. From step 2 on it only goes forward.
+//! - In step 1, a move is cancelled and retried later if the owner of another slot is suspected, or
+//!   its target runs out of room. It is cancelled permanently if its operation is cancelled. From
+//!   step 2 on it only goes forward.
 //! - If the new owner (*successor*) reports its replica of this tenure as lost, the move is
 //!   cancelled too. If it cannot be cancelled, step 1 restarts in a new tenure.
 //! - A partition's resizes ([`super::reshaping`]) wait for its earlier moves.
@@ -25,8 +26,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::ending::final_state;
+use super::limits::ActiveMoves;
+pub use super::limits::MoveLimits;
 use super::reports::ReplicaHealth;
-pub use super::reports::{CopiedReplica, LostReplica, MemberHealth, MoveReport, nodes_to_poll};
+pub use super::reports::{
+    CopiedReplica, Intake, LostReplica, MemberHealth, MoveReport, nodes_to_poll,
+};
 use super::reshaping;
 use super::resizing::{Resizer, entry_after};
 use crate::id::NodeId;
@@ -39,21 +44,6 @@ use crate::ring::moves::{
     self, Holder, PartitionSlots, Proof, Resize, Transition, cancels_on_suspicion,
 };
 use crate::ring::partition::Partition;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MoveLimits {
-    /// The most concurrent moves into one node.
-    pub incoming: u32,
-    /// The most concurrent moves out of one node.
-    pub outgoing: u32,
-    pub total: u32,
-}
-
-impl Default for MoveLimits {
-    fn default() -> Self {
-        Self { incoming: 8, outgoing: 8, total: 256 }
-    }
-}
 
 /// Returns the next document to propose, or `None` if nothing can advance.
 pub fn next_child(
@@ -215,11 +205,17 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
             record.proofs.clear();
             let (document, reports, replicas) = (&**self.document, self.reports, &self.replicas);
             let is_next = is_first && self.running.can_receive(record.to, self.limits);
-            let step = Resizer { document, reports, replicas, cancelling }.step(record, is_next);
-            let Some(next) = step.filter(|_| !advanced.contains(&record.partition)) else {
+            if advanced.contains(&record.partition) {
                 continue;
-            };
+            }
+            let resizer = Resizer { document, reports, replicas, cancelling };
             let entry = &mut child.table[record.partition.index as usize];
+            if let Some(restarted) = resizer.restart(record, child.epoch) {
+                (*entry, changed) = (restarted, true);
+                advanced.insert(record.partition);
+                continue;
+            }
+            let Some(next) = resizer.step(record, is_next) else { continue };
             if let Some(after) = entry_after(entry, record, &next, child.epoch) {
                 *entry = after;
                 advanced.insert(record.partition);
@@ -259,8 +255,13 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
         if !self.document.members.contains_key(&move_record.to) {
             return MoveAction::Drop;
         }
-        if entry.resize.is_some() {
-            return MoveAction::Nothing;
+        if let Some(resize) = entry.resize {
+            // The merge of a recovery also restores a corrupted replica.
+            let holder = entry.holders().find(|(_, holder)| holder.node == move_record.from);
+            let is_restored = resize == Resize::Recovering
+                && move_record.is_rebuild()
+                && holder.is_some_and(|(_, holder)| self.is_source(move_record.partition, holder));
+            return if is_restored { MoveAction::Drop } else { MoveAction::Nothing };
         }
         // A replace operation may also move replicas from healthy owners. Those are ordinary moves,
         // whose source keeps counting toward quorums.
@@ -295,7 +296,8 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
         if (entry.moving().is_some() && !supersedes) || self.is_unavailable(move_record.to) {
             return MoveAction::Nothing;
         }
-        if !self.running.can_receive(move_record.to, self.limits) {
+        let has_room = is_rebuild || self.replicas.has_room(move_record.to);
+        if !has_room || !self.running.can_receive(move_record.to, self.limits) {
             return MoveAction::Nothing;
         }
         if replaces {
@@ -392,6 +394,8 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
             self.replicas.is_damaged(move_record.partition, from.node)
                 || cancels_on_suspicion(&slots, |node| self.is_unavailable(node))
         };
+        // Writes count only if the target stores them too.
+        let reverts = reverts || !self.replicas.has_room(move_record.to);
         if reverts { MoveAction::Cancel { permanent: false } } else { MoveAction::Nothing }
     }
 
@@ -508,55 +512,6 @@ impl<F: Fn(NodeId) -> MemberHealth> DriverRound<'_, F> {
         }
         move_record.stage = stage;
         true
-    }
-}
-
-#[derive(Debug, Default)]
-struct ActiveMoves {
-    incoming: BTreeMap<NodeId, u32>,
-    outgoing: BTreeMap<NodeId, u32>,
-    total: u32,
-}
-
-impl ActiveMoves {
-    fn new(document: &Document, replicas: &ReplicaHealth) -> Self {
-        let mut running = Self::default();
-        for (partition, entry) in Partition::all(document.partition_bits).zip(&document.table) {
-            if let Some(node) = entry.resize.and_then(Resize::node) {
-                running.start(node, node);
-            }
-            let Some((_, slot)) = entry.moving() else { continue };
-            let is_intact = |holder| replicas.is_intact(partition, holder);
-            let is_stuck = match slot.state {
-                SlotState::Copying(_) => !is_intact(slot.last_holder()),
-                SlotState::Switched(_) => false,
-                _ => outgoing::lacks_sources(
-                    entry,
-                    slot,
-                    document.abandoned_in(partition),
-                    is_intact,
-                ),
-            };
-            if let Some(next) = slot.state.successor().filter(|_| !is_stuck) {
-                running.start(slot.owner, next.node);
-            }
-        }
-        running
-    }
-
-    fn start(&mut self, from: NodeId, to: NodeId) {
-        *self.outgoing.entry(from).or_default() += 1;
-        *self.incoming.entry(to).or_default() += 1;
-        self.total += 1;
-    }
-
-    fn can_receive(&self, node: NodeId, limits: &MoveLimits) -> bool {
-        let incoming = self.incoming.get(&node).copied().unwrap_or(0);
-        incoming < limits.incoming && self.total < limits.total
-    }
-
-    fn can_send(&self, node: NodeId, limits: &MoveLimits) -> bool {
-        self.outgoing.get(&node).copied().unwrap_or(0) < limits.outgoing
     }
 }
 

@@ -9,7 +9,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::loss::Loss;
-use super::resizing::conflicts;
+use super::reports::ReplicaHealth;
+use super::resizing::{conflicts, restarted};
 use crate::id::NodeId;
 use crate::quorum::{ConsistencyLevel, QuorumProgress, QuorumTally};
 use crate::ring::document::progress::{MoveRecord, MoveStage, OperationProgress};
@@ -251,6 +252,22 @@ impl Casualties {
         }
         Ok(moves)
     }
+}
+
+/// Whether the merge of a recovery can go on only after another recovery. That is no help to a
+/// partition without an intact replica, and not needed if the driver can start the merge over.
+pub fn is_merge_stuck(document: &Document, replicas: &ReplicaHealth) -> bool {
+    let entries = Partition::all(document.partition_bits).zip(&document.table);
+    let mut merging = entries.filter(|(_, entry)| entry.resize == Some(Resize::Recovering));
+    merging.any(|(partition, entry)| {
+        let holders = || entry.holders().map(|(_, holder)| holder);
+        let is_corrupted = |holder| replicas.is_corrupted(partition, holder);
+        let is_away = |holder| !replicas.is_intact(partition, holder) && !is_corrupted(holder);
+        holders().any(is_away)
+            || (holders().any(is_corrupted)
+                && !holders().all(is_corrupted)
+                && restarted(document, entry, is_corrupted, document.epoch + 1).is_none())
+    })
 }
 
 /// Replaces counts that are out of reach by levels that rise again when the cluster grows back.

@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::id::NodeId;
+use crate::ring::document::Document;
 use crate::ring::document::progress::MoveStage;
 use crate::ring::document::slot::Slot;
-use crate::ring::document::{Document, outgoing};
 use crate::ring::moves::Holder;
 use crate::ring::partition::Partition;
 
@@ -23,6 +23,20 @@ pub struct MoveReport {
     pub copied: Vec<CopiedReplica>,
     /// The node's own replicas that are incomplete and must be rebuilt.
     pub lost: Vec<LostReplica>,
+    /// Follows the other fields on the wire, where version 0.9 neither sends nor reads it.
+    #[serde(skip)]
+    pub intake: Intake,
+}
+
+/// How well a node can receive replicas. No proof depends on it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Intake {
+    /// The bytes that new replicas may take on the node's volume, once known.
+    pub room: Option<u64>,
+    /// The mean size on disk of the node's replicas, if it has some and all are intact.
+    pub replica_bytes: Option<u64>,
+    /// Why the node's incoming transfers have failed for some time, with one of their partitions.
+    pub failure: Option<(Partition, String)>,
 }
 
 /// A replica that must be rebuilt, because it lost data or its volume was rolled back.
@@ -57,27 +71,25 @@ pub enum MemberHealth {
     Unavailable,
 }
 
-/// Returns the nodes whose reports the driver needs: those of the moving partitions, and of the
-/// partitions in which a replica waits to be recreated, added or removed.
+/// Returns the nodes whose reports the driver needs: the targets of unfinished moves, and the
+/// holders of their partitions.
 pub fn nodes_to_poll(document: &Document) -> BTreeSet<NodeId> {
-    let replaced = outgoing::replaced_members(document);
     let moves = document.operations.values().flat_map(|record| record.moves());
-    let polled = moves.filter(|planned| match planned.stage {
-        MoveStage::Waiting => planned.from == planned.to || replaced.contains(&planned.from),
-        stage => stage == MoveStage::Moving,
-    });
-    let added = polled.clone().filter_map(|planned| planned.resize?.node());
-    let entries = polled.filter_map(|planned| document.entry(planned.partition));
+    let unfinished = moves.filter(|planned| !planned.is_over());
+    let entries = unfinished.clone().filter_map(|planned| document.entry(planned.partition));
     let slots = entries.flat_map(|entry| entry.slots.values().flatten());
-    slots.flat_map(Slot::named_nodes).chain(added).collect()
+    slots.flat_map(Slot::named_nodes).chain(unfinished.map(|planned| planned.to)).collect()
 }
 
-/// The replicas that are known not to be intact.
+/// The replicas that are known not to be intact, and the nodes that can take no more.
 #[derive(Clone, Debug, Default)]
 pub struct ReplicaHealth {
     /// Nodes without any usable replica.
     unusable: BTreeSet<NodeId>,
     lost: BTreeSet<(NodeId, LostReplica)>,
+    /// Nodes that serve, so that any loss of theirs is due to corruption.
+    serving: BTreeSet<NodeId>,
+    without_room: BTreeSet<NodeId>,
 }
 
 impl ReplicaHealth {
@@ -107,12 +119,29 @@ impl ReplicaHealth {
                 lost.insert((node, LostReplica { partition, since }));
             }
         }
-        Self { unusable: document.members.keys().copied().filter(is_unusable).collect(), lost }
+        let is_serving = |node: &NodeId| health(*node) == MemberHealth::Up;
+        let full = reports.iter().filter(|(_, report)| report.intake.room == Some(0));
+        Self {
+            unusable: document.members.keys().copied().filter(is_unusable).collect(),
+            lost,
+            serving: document.members.keys().copied().filter(is_serving).collect(),
+            without_room: full.map(|(node, _)| *node).collect(),
+        }
+    }
+
+    /// Whether the node can take another replica, as far as is known.
+    pub fn has_room(&self, node: NodeId) -> bool {
+        !self.without_room.contains(&node)
     }
 
     pub fn is_intact(&self, partition: Partition, holder: Holder<NodeId>) -> bool {
         let replica = LostReplica { partition, since: holder.since };
         !self.unusable.contains(&holder.node) && !self.lost.contains(&(holder.node, replica))
+    }
+
+    /// Whether the holder has lost part of the partition, on a volume that is otherwise current.
+    pub fn is_corrupted(&self, partition: Partition, holder: Holder<NodeId>) -> bool {
+        self.serving.contains(&holder.node) && !self.is_intact(partition, holder)
     }
 
     /// Whether the node has lost data of the partition, in any tenure.

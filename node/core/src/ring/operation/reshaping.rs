@@ -2,21 +2,23 @@
 //!
 //! Partitions differ in that number only while such an operation runs, so it cannot fail. If its
 //! moves are over before its goal is reached, as after a replace, it plans again. If it is
-//! cancelled, another one takes the partitions back to the old factors. The document's factors
-//! change when a `replicas` finishes.
+//! cancelled, another one takes the partitions back to the old factors, and evens out nothing. The
+//! document's factors change when a `replicas` finishes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::refused::OperationRefused;
 use super::resizing::conflicts;
 use crate::id::NodeId;
+use crate::planted::{Bug, is_planted};
 use crate::quorum::ConsistencyLevel;
 use crate::ring::document::check::validate_replication;
 use crate::ring::document::progress::{MoveRecord, MoveStage, OperationProgress};
 use crate::ring::document::record::{Operation, OperationKind, OperationRecord, OperationState};
-use crate::ring::document::{BucketSettings, Document};
+use crate::ring::document::{BucketSettings, Document, PartitionEntry};
 use crate::ring::moves::Resize;
-use crate::ring::planner::{Cluster, Goal, PlanRefused, plan};
+use crate::ring::partition::Partition;
+use crate::ring::planner::{Cluster, Goal, Plan, PlanRefused, plan};
 
 /// Refuses factors that are invalid, or under which a bucket's levels would lose their meaning.
 pub fn check_target(
@@ -66,7 +68,55 @@ pub(super) fn moves_to(
     target: &BTreeMap<String, u32>,
 ) -> Result<Vec<MoveRecord>, PlanRefused> {
     let planned = plan(&Cluster::from_document(document), &Goal::Replicas(target.clone()))?;
-    Ok(planned.records(document.partition_bits))
+    let mut records = planned.records(document.partition_bits);
+    let is_undo = document.reshaping().is_some_and(|(_, record)| {
+        record.operation.kind == OperationKind::Replicas && *target == document.replication
+    });
+    if is_undo && !is_planted(Bug::UndoRebalances) {
+        let entries = Partition::all(document.partition_bits).zip(&document.table);
+        let removals = BTreeMap::from_iter(entries.filter_map(|(partition, entry)| {
+            Some((partition, removal_of_added(document, &planned, partition, entry)?))
+        }));
+        records.retain(|record| !removals.contains_key(&record.partition));
+        records.extend(removals.into_values().flatten());
+        records.sort_by_key(|record| record.partition);
+    }
+    Ok(records)
+}
+
+/// Returns the removals of the slots beyond the document's factors. Added slots are the last of their
+/// data center. Returns `None` if the partition needs the planner: it lacks a slot, or the others
+/// would span fewer machines, racks or zones than the `planned` ones.
+fn removal_of_added(
+    document: &Document,
+    planned: &Plan,
+    partition: Partition,
+    entry: &PartitionEntry,
+) -> Option<Vec<MoveRecord>> {
+    let spread = |owners: &[NodeId]| {
+        let members = || owners.iter().filter_map(|node| document.members.get(node));
+        [
+            BTreeSet::from_iter(members().map(|member| &member.machine)).len(),
+            BTreeSet::from_iter(members().map(|member| (&member.zone, &member.rack))).len(),
+            BTreeSet::from_iter(members().map(|member| &member.zone)).len(),
+        ]
+    };
+    let factor = |name| document.replication.get(name).map_or(0, |factor| *factor as usize);
+    for name in document.replication.keys() {
+        let kept = entry.slots.get(name)?.get(..factor(name))?;
+        let kept = spread(&Vec::from_iter(kept.iter().map(|slot| slot.owner)));
+        let best = spread(planned.target[partition.index as usize].get(name)?);
+        if kept.iter().zip(best).any(|(kept, best)| *kept < best) {
+            return None;
+        }
+    }
+    let added = entry.slots.iter().flat_map(|(name, slots)| {
+        slots.iter().skip(factor(name)).rev().map(move |slot| MoveRecord {
+            resize: Some(Resize::Removing(slot.owner)),
+            ..MoveRecord::waiting(partition, name, slot.owner, slot.owner)
+        })
+    });
+    Some(added.collect())
 }
 
 /// Whether the operation has run out of moves short of its goal, and has the table to itself.

@@ -2,13 +2,19 @@
 //! does to the partition's entry. Acceptors apply the same steps to check a document.
 //!
 //! A joint quorum tolerates fewer failures, so a resize begins only while all holders are intact,
-//! and is reverted as soon as one is not. It is tried again later.
+//! and is reverted as soon as one is not. It is tried again later. The same holds while a node that
+//! gains a slot has no room for it.
+//!
+//! The merge of a recovery cannot be reverted. If a holder turns out to be corrupted, the merge
+//! starts over with that holder in a new tenure, in which it keeps what it can still read.
 
 use std::collections::BTreeMap;
 
 use super::reports::{MoveReport, ReplicaHealth};
 use crate::id::NodeId;
+use crate::planted::{Bug, is_planted};
 use crate::ring::document::progress::{MoveRecord, MoveStage};
+use crate::ring::document::recoveries::era_start;
 use crate::ring::document::slot::Slot;
 use crate::ring::document::{Document, PartitionEntry};
 use crate::ring::moves::{Holder, Proof, Resize};
@@ -52,6 +58,30 @@ pub(super) fn entry_after(
     Some(next)
 }
 
+/// Returns the entry of `epoch` in which the merge of a recovery starts over, with a new tenure for
+/// each holder that `is_renewed`. That is illegal unless another holder has had its data since before
+/// the recovery, and can restore what they have lost.
+pub(super) fn restarted(
+    document: &Document,
+    entry: &PartitionEntry,
+    is_renewed: impl Fn(Holder<NodeId>) -> bool,
+    epoch: u64,
+) -> Option<PartitionEntry> {
+    let holders = || entry.holders().map(|(_, holder)| holder);
+    let is_legal = entry.resize == Some(Resize::Recovering)
+        && document.feature_level.has_10()
+        && holders().any(&is_renewed)
+        && holders().any(|holder| !is_renewed(holder) && Some(holder.since) < era_start(epoch));
+    is_legal.then(|| {
+        let mut next = PartitionEntry { version: epoch, ..entry.clone() };
+        for slot in next.slots.values_mut().flatten().filter(|slot| is_renewed(slot.last_holder()))
+        {
+            *slot = Slot::stable(slot.owner, epoch);
+        }
+        next
+    })
+}
+
 fn is_proven(entry: &PartitionEntry, proofs: &[Proof<NodeId>]) -> bool {
     entry.resize.is_some_and(|resize| {
         resize.is_proven(entry.version, &Vec::from_iter(entry.holders()), proofs)
@@ -72,6 +102,21 @@ pub(super) struct Resizer<'a> {
 }
 
 impl Resizer<'_> {
+    /// Returns the entry of `epoch` if the merge of a recovery must start over. The renewed holders
+    /// forget which ranges they have lost, so all others must have reported an intact replica.
+    pub fn restart(&self, record: &MoveRecord, epoch: u64) -> Option<PartitionEntry> {
+        let (partition, entry) = (record.partition, self.document.entry(record.partition)?);
+        let is_corrupted = |holder: Holder<_>| self.replicas.is_corrupted(partition, holder);
+        let is_known = |(_, holder): (_, Holder<_>)| {
+            self.reports.get(&holder.node).is_some_and(|report| report.fenced >= entry.version)
+                && (is_corrupted(holder) || self.replicas.is_intact(partition, holder))
+        };
+        let applies = record.stage == MoveStage::Moving
+            && entry.holders().all(is_known)
+            && !is_planted(Bug::MergeAwaitsCorrupted);
+        restarted(self.document, entry, is_corrupted, epoch).filter(|_| applies)
+    }
+
     /// Returns the record after its next step, if it can take one. `is_next` says that the earlier
     /// moves of its partition are over, and that the limits allow another.
     pub fn step(&self, record: &MoveRecord, is_next: bool) -> Option<MoveRecord> {
@@ -79,6 +124,8 @@ impl Resizer<'_> {
         let with_stage = |stage| MoveRecord { stage, ..record.clone() };
         let is_intact = |holder| self.replicas.is_intact(record.partition, holder);
         let mut holders = entry.holders().map(|(_, holder)| holder);
+        let fits =
+            !matches!(record.resize, Some(Resize::Adding(_))) || self.replicas.has_room(record.to);
         match record.stage {
             MoveStage::Moved | MoveStage::Dropped => None,
             _ if self.cancelling => Some(with_stage(MoveStage::Dropped)),
@@ -92,13 +139,14 @@ impl Resizer<'_> {
                 let is_ready = |holder: Holder<_>| {
                     is_intact(holder) && self.reports.contains_key(&holder.node)
                 };
-                involved.all(is_ready).then(|| with_stage(MoveStage::Moving))
+                (fits && involved.all(is_ready)).then(|| with_stage(MoveStage::Moving))
             }
             MoveStage::Moving if !holders.all(is_intact) => {
                 record.resize?.node().map(|_| record.reset())
             }
             MoveStage::Moving => Some(self.finished(entry, record))
-                .filter(|finished| is_proven(entry, &finished.proofs)),
+                .filter(|finished| is_proven(entry, &finished.proofs))
+                .or_else(|| (!fits).then(|| record.reset())),
         }
     }
 

@@ -1,18 +1,20 @@
 //! Human-readable explanations of why an operation's moves are blocked.
 //!
-//! Only actionable causes are reported: a node that is down, not serving, or lagging. A move that
-//! is queued or transferring data is not blocked.
+//! A move that is transferring data, or is queued behind one that does, is not blocked. Everything
+//! else that keeps an operation from advancing has its reason here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use super::reports::{MoveReport, ReplicaHealth};
 use super::reshaping;
 use crate::id::NodeId;
 use crate::ring::document::Document;
 use crate::ring::document::outgoing;
 use crate::ring::document::progress::{MoveRecord, MoveStage};
-use crate::ring::document::record::{OperationRecord, OperationState};
-use crate::ring::moves::SlotStage;
+use crate::ring::document::record::{OperationKind, OperationRecord, OperationState};
+use crate::ring::document::slot::Slot;
+use crate::ring::moves::{Resize, SlotStage};
 
 /// A member may lag by this many epochs unreported, since new documents take time to spread.
 const MAX_EPOCH_LAG: u64 = 3;
@@ -38,10 +40,33 @@ enum MoveRole {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum NodeProblem {
+enum NodeProblem<'a> {
     Unreachable,
     NotServing,
     Behind(u64),
+    NoRoom,
+    Corrupted,
+    /// The node's transfers keep failing for this reason.
+    Failing(&'a str),
+}
+
+/// What is known of the members, from gossip and from those that were asked.
+pub struct Observations<'a> {
+    pub availability: &'a dyn Fn(NodeId) -> MemberAvailability,
+    pub reports: &'a BTreeMap<NodeId, MoveReport>,
+    pub replicas: &'a ReplicaHealth,
+    /// The nodes that accept no values.
+    pub full: BTreeSet<NodeId>,
+    /// The nodes that hold fallback replicas.
+    pub with_fallbacks: BTreeSet<NodeId>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Blocked {
+    /// The main cause comes first.
+    pub reason: String,
+    /// The nodes that have no room for the replicas that they are to receive.
+    pub no_room: BTreeSet<NodeId>,
 }
 
 impl fmt::Display for MoveRole {
@@ -55,56 +80,133 @@ impl fmt::Display for MoveRole {
     }
 }
 
-impl fmt::Display for NodeProblem {
+impl fmt::Display for NodeProblem<'_> {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Unreachable => out.write_str("is not responding"),
             Self::NotServing => out.write_str("is not serving data"),
             Self::Behind(epoch) => write!(out, "is still at epoch {epoch}"),
+            Self::NoRoom => out.write_str("has no room on its volume"),
+            Self::Corrupted => out.write_str("has lost data, which must be rebuilt first"),
+            Self::Failing(failure) => write!(out, "cannot {failure}"),
         }
     }
 }
 
-/// Describes why the operation's moves are blocked, if they are, with the main cause first.
-pub fn blocked_reason(
-    document: &Document,
-    record: &OperationRecord,
-    availability: impl Fn(NodeId) -> MemberAvailability,
-) -> Option<String> {
+/// Describes why the operation is blocked, if it is.
+pub fn blocked(document: &Document, id: &str, observed: &Observations<'_>) -> Option<Blocked> {
+    let record = document.operations.get(id)?;
     let OperationState::Running(progress) = &record.state else { return None };
-    if reshaping::needs_new_plan(document, record) {
-        let planned = reshaping::moves_to(document, document.target_replication());
-        return planned.err().map(|refused| refused.to_string());
+    let because = |reason| Blocked { reason, ..Blocked::default() };
+    if reshaping::needs_new_plan(document, record)
+        && let Err(refused) = reshaping::moves_to(document, document.target_replication())
+    {
+        return Some(because(refused.to_string()));
     }
-    let problem = |node: NodeId| match availability(node) {
-        MemberAvailability::Unreachable => Some(NodeProblem::Unreachable),
-        MemberAvailability::NotServing => Some(NodeProblem::NotServing),
-        MemberAvailability::Up(epoch) if epoch + MAX_EPOCH_LAG < document.epoch => {
-            Some(NodeProblem::Behind(epoch))
-        }
-        MemberAvailability::Up(_) => None,
-    };
     let replaced = outgoing::replaced_members(document);
-    let mut blocked: BTreeMap<(NodeId, MoveRole, NodeProblem), u32> = BTreeMap::new();
-    for planned_move in progress.moves.iter().filter(|planned_move| !planned_move.is_over()) {
-        let is_recreated =
-            planned_move.from == planned_move.to || replaced.contains(&planned_move.from);
-        let required =
-            required_nodes(document, planned_move, is_recreated, |node| problem(node).is_none());
-        let first =
-            required.into_iter().find_map(|(node, role)| Some((node, role, problem(node)?)));
-        if let Some(reason) = first {
-            *blocked.entry(reason).or_default() += 1;
+    let mut counts: BTreeMap<(NodeId, MoveRole, NodeProblem<'_>), u32> = BTreeMap::new();
+    for planned in progress.moves.iter().filter(|planned| !planned.is_over()) {
+        let is_recreated = planned.from == planned.to || replaced.contains(&planned.from);
+        let problem = |node, role| observed.problem(document, planned, node, role);
+        let is_source = |node| problem(node, MoveRole::Survivor).is_none();
+        let mut required = required_nodes(document, planned, is_recreated, is_source).into_iter();
+        let first = required.find_map(|(node, role)| Some((node, role, problem(node, role)?)));
+        if let Some(reason) = first.or_else(|| observed.failed_transfer(document, planned)) {
+            *counts.entry(reason).or_default() += 1;
         }
     }
-    let mut blocked: Vec<_> = blocked.into_iter().collect();
-    blocked.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
-    let reasons = blocked.iter().take(MAX_REASONS).map(|((node, role, problem), count)| {
+    if counts.is_empty() {
+        return other_reason(document, record, observed).map(because);
+    }
+    let without_room = counts.keys().filter(|(.., problem)| *problem == NodeProblem::NoRoom);
+    let no_room = without_room.map(|(node, ..)| *node).collect();
+    let mut counts = Vec::from_iter(counts);
+    counts.sort_by_key(|(_, count)| std::cmp::Reverse(*count));
+    let reasons = counts.iter().take(MAX_REASONS).map(|((node, role, problem), count)| {
         let moves = if *count == 1 { "1 move waits".into() } else { format!("{count} moves wait") };
         format!("{moves} for node {node}, {role}: it {problem}")
     });
-    let reasons: Vec<String> = reasons.collect();
-    (!reasons.is_empty()).then(|| reasons.join("; "))
+    Some(Blocked { reason: Vec::from_iter(reasons).join("; "), no_room })
+}
+
+impl<'a> Observations<'a> {
+    /// Returns what keeps a node from playing its role in a move.
+    fn problem(
+        &self,
+        document: &Document,
+        planned: &MoveRecord,
+        node: NodeId,
+        role: MoveRole,
+    ) -> Option<NodeProblem<'a>> {
+        let takes_space =
+            planned.from != planned.to || planned.resize == Some(Resize::Adding(node));
+        let lacks_room = self.full.contains(&node) || !self.replicas.has_room(node);
+        match (self.availability)(node) {
+            MemberAvailability::Unreachable => Some(NodeProblem::Unreachable),
+            MemberAvailability::NotServing => Some(NodeProblem::NotServing),
+            MemberAvailability::Up(epoch) if epoch + MAX_EPOCH_LAG < document.epoch => {
+                Some(NodeProblem::Behind(epoch))
+            }
+            _ if role != MoveRole::Target => {
+                self.replicas.is_damaged(planned.partition, node).then_some(NodeProblem::Corrupted)
+            }
+            _ => (planned.stage == MoveStage::Waiting && takes_space && lacks_room)
+                .then_some(NodeProblem::NoRoom),
+        }
+    }
+
+    /// Returns a holder that reports that it cannot receive the move's partition.
+    fn failed_transfer(
+        &self,
+        document: &Document,
+        planned: &MoveRecord,
+    ) -> Option<(NodeId, MoveRole, NodeProblem<'a>)> {
+        let entry =
+            document.entry(planned.partition).filter(|_| planned.stage == MoveStage::Moving)?;
+        entry.slots.values().flatten().flat_map(Slot::named_nodes).find_map(|node| {
+            let (partition, failure) = self.reports.get(&node)?.intake.failure.as_ref()?;
+            let problem = match self.full.contains(&node) {
+                true => NodeProblem::NoRoom,
+                false => NodeProblem::Failing(failure),
+            };
+            (*partition == planned.partition).then_some((node, MoveRole::Target, problem))
+        })
+    }
+}
+
+/// Returns a reason that concerns no single move.
+fn other_reason(
+    document: &Document,
+    record: &OperationRecord,
+    observed: &Observations<'_>,
+) -> Option<String> {
+    let is_up = |node| (observed.availability)(node) != MemberAvailability::Unreachable;
+    if document.members.keys().filter(|node| is_up(**node)).count() * 2 <= document.members.len() {
+        return Some("no majority of the members is up to record its progress".to_owned());
+    }
+    let leaver = record.operation.node.filter(|_| record.operation.kind == OperationKind::Leave);
+    let leaver =
+        record.replaces().or(leaver).filter(|node| is_up(*node) && record.is_ready_to_end());
+    if let Some(node) = leaver {
+        if observed.with_fallbacks.contains(&node) {
+            return Some(format!(
+                "node {node} stays a member until the owners have taken its fallback replicas"
+            ));
+        }
+        if !document.has_majority_without(node, is_up) {
+            return Some(format!(
+                "node {node} stays a member while too many others are down to do without its vote"
+            ));
+        }
+    }
+    let has_begun = |record: &OperationRecord| {
+        record.moves().iter().any(|planned| planned.stage == MoveStage::Moving)
+    };
+    let comes_first = |(_, other): &(&String, &OperationRecord)| {
+        has_begun(other) || (record.is_ready_to_end() && other.moves().iter().any(|m| !m.is_over()))
+    };
+    let (other, _) = document.operations.iter().find(comes_first).filter(|_| !has_begun(record))?;
+    Some(format!("it waits for operation {other}"))
 }
 
 /// Returns the nodes that a move needs in order to proceed, most important first.
@@ -156,13 +258,33 @@ fn required_nodes(
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
+    use crate::ring::Partition;
     use crate::ring::document::progress::OperationProgress;
-    use crate::ring::document::record::{Operation, OperationKind};
+    use crate::ring::document::record::Operation;
     use crate::ring::fixtures::{cluster, node};
-    use crate::ring::{Partition, Slot};
+    use crate::ring::operation::reports::{Intake, LostReplica, MemberHealth};
+
+    fn blocked_reason(
+        document: &Document,
+        availability: impl Fn(NodeId) -> MemberAvailability,
+    ) -> Option<String> {
+        blocked_with(document, &availability, &BTreeMap::new()).map(|blocked| blocked.reason)
+    }
+
+    fn blocked_with(
+        document: &Document,
+        availability: &dyn Fn(NodeId) -> MemberAvailability,
+        reports: &BTreeMap<NodeId, MoveReport>,
+    ) -> Option<Blocked> {
+        let replicas = &ReplicaHealth::new(document, reports, |_| MemberHealth::Up);
+        let (full, with_fallbacks) = (BTreeSet::new(), BTreeSet::from([node(2)]));
+        blocked(
+            document,
+            "j",
+            &Observations { availability, reports, replicas, full, with_fallbacks },
+        )
+    }
 
     /// Builds a document with two moves from node 0 to node 7, one copying and one waiting.
     fn running() -> Document {
@@ -194,7 +316,7 @@ mod tests {
         let document = running();
         let availability =
             |node: NodeId| if node == faulty { state } else { MemberAvailability::Up(9) };
-        blocked_reason(&document, &document.operations["j"], availability)
+        blocked_reason(&document, availability)
     }
 
     #[test]
@@ -239,7 +361,7 @@ mod tests {
                 true => MemberAvailability::Unreachable,
                 false => MemberAvailability::Up(9),
             };
-            blocked_reason(&document, &document.operations["j"], availability)
+            blocked_reason(&document, availability)
         };
         assert_eq!(reason_for(&[0]), None, "no move waits for the replaced node");
         let reason = reason_for(&[0, 1]).unwrap();
@@ -252,16 +374,36 @@ mod tests {
     }
 
     #[test]
-    fn finished_moves_have_no_blocked_reason() {
+    fn blocked_reason_names_what_nodes_report() {
+        let (document, partition) =
+            (running(), |index| Partition { k: running().partition_bits, index });
+        let reporting = |number, report| {
+            let reports = BTreeMap::from([(node(number), report)]);
+            blocked_with(&document, &|_| MemberAvailability::Up(9), &reports).unwrap()
+        };
+        let with_intake = |intake| MoveReport { intake, ..MoveReport::default() };
+        let full = reporting(7, with_intake(Intake { room: Some(0), ..Intake::default() }));
+        assert!(full.reason.ends_with("it has no room on its volume"), "{full:?}");
+        assert_eq!(full.no_room, BTreeSet::from([node(7)]));
+        let failure = Some((partition(0), "copy: too large".to_owned()));
+        let failing = reporting(7, with_intake(Intake { failure, ..Intake::default() }));
+        assert!(failing.reason.ends_with("it cannot copy: too large"), "{failing:?}");
+        let lost = vec![LostReplica { partition: partition(1), since: 1 }];
+        let corrupted = reporting(0, MoveReport { lost, ..MoveReport::default() });
+        assert!(corrupted.reason.contains("sends replicas: it has lost data"), "{corrupted:?}");
+    }
+
+    #[test]
+    fn operation_without_moves_says_why_it_does_not_end() {
         let mut document = running();
         for planned_move in document.operations.get_mut("j").unwrap().moves_mut() {
             planned_move.stage = MoveStage::Moved;
         }
-        assert_eq!(
-            blocked_reason(&document, &document.operations["j"], |_| {
-                MemberAvailability::Unreachable
-            }),
-            None
-        );
+        let (up, down) = (|_| MemberAvailability::Up(9), |_| MemberAvailability::Unreachable);
+        assert_eq!(blocked_reason(&document, up), None);
+        assert!(blocked_reason(&document, down).unwrap().starts_with("no majority"));
+        let leave = Operation { node: Some(node(2)), ..Operation::new(OperationKind::Leave) };
+        document.operations.get_mut("j").unwrap().operation = leave;
+        assert!(blocked_reason(&document, up).unwrap().ends_with("its fallback replicas"));
     }
 }

@@ -12,9 +12,9 @@ use kvasir_admin_api::{
 };
 use kvasir_core::gossip::MemberView;
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::operation::reports::ReplicaHealth;
+use kvasir_core::ring::operation::reports::{MoveReport, ReplicaHealth};
 use kvasir_core::ring::operation::{
-    PlannedOperation, cancel, loss, plan_for, plan_rebuild, plan_removal,
+    PlannedOperation, cancel, loss, plan_for, plan_rebuild, plan_removal, room,
 };
 use kvasir_core::ring::{Document, Member, Operation, OperationRecord, Partition, SealedDocument};
 
@@ -25,14 +25,16 @@ use crate::cluster::{feature_level, older_members};
 
 const CONFLICTS_MAX: u32 = 5;
 
+type Reports = BTreeMap<NodeId, MoveReport>;
+
 impl Changes {
     pub async fn submit_operation(&self, request: OperationRequest) -> ApiResult<OperationStatus> {
         request.validate().map_err(Box::new)?;
         // Asked first, since a running operation changes the document faster than members respond.
-        let replicas = match request.accept_loss.is_empty() {
-            true => None,
-            false => Some(self.replica_health(&*self.newest()?).await),
-        };
+        let asked = self.newest()?;
+        let reports = self.reports_for(&asked, &request).await;
+        let replicas =
+            (!request.accept_loss.is_empty()).then(|| self.replica_health(&asked, &reports));
         // If a concurrent change wins, plan again on the newest document.
         for _ in 0..CONFLICTS_MAX {
             let newest = self.newest()?;
@@ -42,6 +44,9 @@ impl Changes {
                 None => self.plan_child(&newest, &request).await?,
             };
             let Some(mut child) = child else { continue };
+            if known.is_none() {
+                check_room(&child, &request, &reports)?;
+            }
             let id = known.map_or(&*request.id, |(id, _)| id);
             if let Some((node, replicas)) = recreated_node(&child, id).zip(replicas.as_ref()) {
                 loss::accept(&mut child, node, &request.accept_loss, replicas)
@@ -105,6 +110,10 @@ impl Changes {
             Some(_) => Ok(None),
             None => self.plan_child(&newest, &request).await,
         };
+        let reports = self.reports_for(&newest, &request).await;
+        if let Ok(Some(child)) = &child {
+            check_room(child, &request, &reports)?;
+        }
         let id = known.map_or(&*request.id, |(id, _)| id);
         let after = child.as_ref().ok().and_then(Option::as_ref).unwrap_or(&newest);
         let (request, mut members) = (request.clone(), after.members.clone());
@@ -135,7 +144,7 @@ impl Changes {
             OperationPlan::without_moves(request, newest.epoch, child.clone()?.as_ref())
         };
         if let Some(node) = recreated_node(after, id) {
-            plan.loss = loss::losses(after, &self.replica_health(&newest).await).remove(&node);
+            plan.loss = loss::losses(after, &self.replica_health(&newest, &reports)).remove(&node);
         }
         let leaver =
             plan.request.departing().filter(|_| plan.request.kind != OperationKind::Rebuild);
@@ -149,11 +158,16 @@ impl Changes {
         Ok(plan)
     }
 
-    /// Asks all members which of their replicas are lost.
-    async fn replica_health(&self, newest: &Document) -> ReplicaHealth {
-        let reports = fetch_reports(&self.0, newest.members.keys().copied(), REPORT_TIMEOUT).await;
+    /// Asks the members and a new node for their lost replicas and their room, if that matters.
+    async fn reports_for(&self, newest: &Document, request: &OperationRequest) -> Reports {
+        let mut nodes = BTreeSet::from_iter(newest.members.keys().copied().chain(request.node));
+        nodes.retain(|_| request.moves_data());
+        fetch_reports(&self.0, nodes, REPORT_TIMEOUT).await
+    }
+
+    fn replica_health(&self, newest: &Document, reports: &Reports) -> ReplicaHealth {
         let members = self.0.gossip.borrow().members(self.0.now_ms());
-        ReplicaHealth::new(newest, &reports, member_health(&members))
+        ReplicaHealth::new(newest, reports, member_health(&members))
     }
 
     /// Returns the member to remove without rebalancing: a leaver that is down and whose data
@@ -396,6 +410,13 @@ fn known_operation<'a>(
             Ok(same.find(|(id, _)| any_id && recreated_node(newest, id).is_some()))
         }
     }
+}
+
+/// Rejects the new operation in `child` if its data does not fit.
+fn check_room(child: &Document, request: &OperationRequest, reports: &Reports) -> ApiResult<()> {
+    let record = child.operations.get(&request.id);
+    let shortfall = record.and_then(|record| room::shortfall(record, reports));
+    shortfall.map_or(Ok(()), |shortfall| Err(Box::new(shortfall.into())))
 }
 
 /// Returns the node whose replicas a running operation recreates.

@@ -54,7 +54,7 @@ pub trait AdminBackend {
         &self,
         request: OperationRequest,
     ) -> LocalBoxFuture<'_, ApiResult<OperationPlan>>;
-    fn operation(&self, id: &str) -> ApiResult<OperationStatus>;
+    fn operation(&self, id: String) -> LocalBoxFuture<'_, ApiResult<OperationStatus>>;
     /// Returns the progress of anti-entropy.
     fn repair_status(&self) -> RepairStatus;
     /// Starts, pauses or resumes anti-entropy.

@@ -1,10 +1,13 @@
 //! Operation metrics: how many are running, waiting or failed, and this node's rebuild progress.
 //! Derived from the cluster document and gossip, without counters.
 
+use std::collections::BTreeMap;
+
 use kvasir_admin_api::{OperationKind, OperationStatus};
 use kvasir_core::gossip::MemberView;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::operation::ending;
+use kvasir_core::ring::operation::reports::MoveReport;
 use kvasir_core::ring::{Document, MoveStage};
 
 /// Counts of the operations in the newest cluster document.
@@ -24,7 +27,12 @@ pub struct OperationMetrics {
 
 impl OperationMetrics {
     /// `me` is the node whose rebuild is counted.
-    pub fn from_document(document: &Document, members: &[MemberView], me: NodeId) -> Self {
+    pub fn from_document(
+        document: &Document,
+        members: &[MemberView],
+        reports: &BTreeMap<NodeId, MoveReport>,
+        me: NodeId,
+    ) -> Self {
         let mut metrics = Self::default();
         for (id, record) in &document.operations {
             if ending::is_unresolved_failure(document, record) {
@@ -33,8 +41,8 @@ impl OperationMetrics {
             if !record.is_running() {
                 continue;
             }
-            let status =
-                OperationStatus::from_record(id, record).with_wait_reason(document, members);
+            let status = OperationStatus::from_record(id, record)
+                .with_wait_reason(document, members, reports);
             match status.message {
                 None => metrics.running += 1,
                 Some(_) => metrics.waiting += 1,

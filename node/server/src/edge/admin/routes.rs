@@ -239,7 +239,7 @@ impl<B: AdminBackend> Admin<B> {
             }
             ("GET", routes::OPERATION) => {
                 let id = last_segment(head.uri.path(), "/v1/operations/")?;
-                Ok(json(&backend.operation(&id)?))
+                Ok(json(&backend.operation(id).await?))
             }
             ("GET", routes::REPAIR) => Ok(json(&backend.repair_status())),
             ("POST", routes::REPAIR) => {

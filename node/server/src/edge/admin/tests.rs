@@ -83,6 +83,7 @@ fn operation_status(request: OperationRequest) -> OperationStatus {
         moved_bytes: 0,
         cancelling: false,
         message: None,
+        no_room: Default::default(),
         forced: false,
     }
 }
@@ -202,9 +203,11 @@ impl AdminBackend for FakeBackend {
         })
     }
 
-    fn operation(&self, id: &str) -> ApiResult<OperationStatus> {
-        self.record_call(format!("operation {id}"))?;
-        Err(Box::new(Problem::new(code::UNKNOWN_OPERATION, "no such id")))
+    fn operation(&self, id: String) -> LocalBoxFuture<'_, ApiResult<OperationStatus>> {
+        Box::pin(async move {
+            self.record_call(format!("operation {id}"))?;
+            Err(Box::new(Problem::new(code::UNKNOWN_OPERATION, "no such id")))
+        })
     }
 
     fn cancel_operation(&self, id: String) -> LocalBoxFuture<'_, ApiResult<OperationStatus>> {

@@ -5,6 +5,7 @@ mod abandoning;
 mod cancellation;
 mod losses;
 mod shapes;
+mod shortages;
 
 use proptest::prelude::*;
 

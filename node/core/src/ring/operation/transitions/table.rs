@@ -11,7 +11,7 @@ use crate::ring::document::progress::{MoveRecord, MoveStage};
 use crate::ring::document::record::OperationState;
 use crate::ring::document::slot::Slot;
 use crate::ring::document::{Document, PartitionEntry};
-use crate::ring::moves::{self, Resize, Transition};
+use crate::ring::moves::{self, Holder, Resize, Transition};
 use crate::ring::operation::{reshaping, resizing};
 use crate::ring::partition::{MAX_PARTITION_BITS, Partition};
 
@@ -112,13 +112,17 @@ fn check_doubling(parent: &Document, child: &Document) -> Result<(), IllegalChan
     }
 }
 
-/// Checks an entry in which a resize begins or ends, and removes its record from `changes`.
+/// Checks an entry in which a resize begins, starts over or ends, and removes its record from `changes`.
 fn check_resize(
     child: &Document,
     index: usize,
     (before, after): (&PartitionEntry, &PartitionEntry),
     changes: &mut MoveChanges<'_>,
 ) -> Result<(), IllegalChange> {
+    let is_renewed = |holder: Holder<_>| after.tenure(holder.node) != Some(holder.since);
+    if resizing::restarted(child, before, is_renewed, child.epoch).as_ref() == Some(after) {
+        return Ok(());
+    }
     let partition = Partition { k: child.partition_bits, index: index as u32 };
     let datacenters = before.slots.keys().chain(after.slots.keys());
     let records = datacenters.filter_map(|name| changes.remove(&(partition, name.clone())));

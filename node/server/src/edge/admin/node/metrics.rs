@@ -24,7 +24,9 @@ pub fn collect(
     let ring = formed.as_ref().map(|formed| &formed.ring);
     let document = ring.map(|ring| ring.document());
     let health = ring.map(|ring| PartitionHealth::from_ring(ring, &members, &control.datacenter));
-    let operations = document.map(|newest| OperationMetrics::from_document(newest, &members, me));
+    let operations = document.map(|newest| {
+        OperationMetrics::from_document(newest, &members, &control.driver_reports.borrow(), me)
+    });
     let not_serving = control.not_serving.borrow().as_ref().map(NotServingReason::code);
     let mut usage = replica.total_usage(&shared.views.load()).unwrap_or_default();
     usage.keep_largest_names(NAMED_BUCKETS_MAX, can_read);

@@ -24,6 +24,7 @@ use kvasir_admin_api::{
     OperationRequest, OperationStatus, Probe, ProbeCheck, Problem, RecoverRequest, RecoveryPlan,
     RepairRequest, RepairStatus, ReplicaRead, Status,
 };
+use kvasir_core::ring::operation::reports::nodes_to_poll;
 use kvasir_core::usage::UsageQuery;
 use tokio::time::Instant;
 
@@ -169,15 +170,18 @@ impl AdminBackend for NodeBackend {
         Box::pin(self.changes.dry_run(request))
     }
 
-    fn operation(&self, id: &str) -> ApiResult<OperationStatus> {
-        let newest = self.changes.newest()?;
-        match newest.operations.get(id) {
-            Some(record) => {
-                let members = self.control.gossip.borrow().members(self.control.now_ms());
-                Ok(OperationStatus::from_record(id, record).with_wait_reason(&newest, &members))
-            }
-            None => problem(code::UNKNOWN_OPERATION, format!("no operation has the id `{id}`")),
-        }
+    fn operation(&self, id: String) -> LocalBoxFuture<'_, ApiResult<OperationStatus>> {
+        Box::pin(async move {
+            let involved = nodes_to_poll(&*self.changes.newest()?);
+            let reports = fetch_reports(&self.control, involved, USAGE_TIMEOUT).await;
+            let newest = self.changes.newest()?;
+            let Some(record) = newest.operations.get(&id) else {
+                return problem(code::UNKNOWN_OPERATION, format!("no operation has the id `{id}`"));
+            };
+            let members = self.control.gossip.borrow().members(self.control.now_ms());
+            Ok(OperationStatus::from_record(&id, record)
+                .with_wait_reason(&newest, &members, &reports))
+        })
     }
 
     fn repair_status(&self) -> RepairStatus {

@@ -9,7 +9,7 @@ use kvasir_admin_api::{
 };
 use kvasir_core::id::NodeId;
 use kvasir_core::reclaim::BlockReason;
-use kvasir_core::ring::operation::reports::MoveReport;
+use kvasir_core::ring::operation::reports::{MoveReport, nodes_to_poll};
 use kvasir_storage::StoreStats;
 
 use crate::backpressure::{ShedReason, WorkKind};
@@ -55,16 +55,17 @@ pub fn status(
     Status { next: status.advice(), ..status }
 }
 
-/// Returns the members to ask for their lost replicas: `all`, or this node and those known to have
-/// some. Gossip does not carry that.
+/// Returns the members to ask for their lost replicas: `all`, or this node, those known to have some,
+/// and those on which an operation depends. Gossip does not carry that.
 pub fn members_to_ask(view: &ClusterView, all: bool) -> Vec<NodeId> {
     let Some(formed) = &view.formed else { return Vec::new() };
     let document = formed.ring.document();
     let running = document.operations.values().filter(|record| record.is_running());
-    let rebuilt = Vec::from_iter(running.filter_map(|record| record.recreates()));
+    let mut involved = nodes_to_poll(document);
+    involved.extend(running.filter_map(|record| record.recreates()));
     let is_asked = |node: &NodeId| {
         let is_unfit = view.members.get(node).is_some_and(|member| !member.serves);
-        all || *node == view.me || is_unfit || rebuilt.contains(node)
+        all || *node == view.me || is_unfit || involved.contains(node)
     };
     document.members.keys().copied().filter(is_asked).collect()
 }

@@ -8,7 +8,7 @@ use crate::ring::operation::recover::{Casualties, Unrecoverable};
 use crate::ring::operation::{cancel, plan_removal};
 use crate::ring::{FeatureLevel, Handovers};
 
-fn upgraded(document: Document) -> SealedDocument {
+pub(super) fn upgraded(document: Document) -> SealedDocument {
     SealedDocument::new(Document { feature_level: FeatureLevel::LATEST, ..document })
 }
 
@@ -22,7 +22,10 @@ fn sealed(planned: PlannedOperation) -> SealedDocument {
     SealedDocument::new(*child)
 }
 
-fn reshape(document: &SealedDocument, counts: &[u32]) -> Result<SealedDocument, OperationRefused> {
+pub(super) fn reshape(
+    document: &SealedDocument,
+    counts: &[u32],
+) -> Result<SealedDocument, OperationRefused> {
     let operation =
         Operation { replication: factors(counts), ..Operation::new(OperationKind::Replicas) };
     plan_for(document, &document.epoch.to_string(), &operation, None).map(sealed)
@@ -32,13 +35,13 @@ fn losing(numbers: &[u8]) -> Casualties {
     Casualties { lost: numbers.iter().copied().map(node).collect(), ..Casualties::default() }
 }
 
-fn recover(document: &Document, lost: &[u8]) -> Result<SealedDocument, Unrecoverable> {
+pub(super) fn recover(document: &Document, lost: &[u8]) -> Result<SealedDocument, Unrecoverable> {
     let next = losing(lost).recover(document, next_era(document.epoch), &[1])?;
     assert_eq!(next.validate(), Ok(()));
     Ok(SealedDocument::new(next))
 }
 
-fn assert_settled(document: &Document) {
+pub(super) fn assert_settled(document: &Document) {
     assert!(
         document.operations.values().all(|record| !record.is_running()),
         "{:#?}",
