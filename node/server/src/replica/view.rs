@@ -352,6 +352,8 @@ impl SharedView {
         };
         if let Some(old) = old.formed.clone().filter(|old| !same(old)) {
             self.previous.lock().unwrap_or_else(PoisonError::into_inner).push(old);
+            // Frees the documents that nothing uses. Each has the whole table and all buckets.
+            self.is_drained();
         }
         self.epoch.store(epoch, Ordering::SeqCst);
         if !view.has_same_topology(&old) {
@@ -508,6 +510,23 @@ pub(crate) mod tests {
         let again = ClusterView::clone(&views.load());
         views.store(again);
         assert_eq!(views.fenced(), 2);
+    }
+
+    #[test]
+    fn outdated_documents_are_freed_with_the_next_change() {
+        let document = first();
+        let views = SharedView::new(view(&document));
+        let (_, guard) = views.enter_all().unwrap();
+        let (mut newest, mut stored) = (document, Vec::new());
+        for _ in 0..50 {
+            stored.push(Arc::downgrade(views.load().formed.as_ref().unwrap()));
+            newest = newest.child();
+            views.store(view(&newest));
+        }
+        let alive = Vec::from_iter(stored.iter().filter_map(|old| old.upgrade()));
+        assert_eq!(Vec::from_iter(alive.iter().map(|old| old.ring.epoch())), [1]);
+        assert_eq!(views.fenced(), 1, "its guard is still held");
+        drop(guard);
     }
 
     #[test]
