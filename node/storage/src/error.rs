@@ -117,6 +117,9 @@ pub enum ReadError {
     /// Too many lookups are waiting for the disk. Retry later.
     #[error("too many lookups are waiting for the disk; retry later")]
     Overloaded,
+    /// The value takes more than the caller has allowed, and was not read.
+    #[error("reading the value takes at least {bytes} bytes, which is more than allowed")]
+    OverLimit { bytes: usize },
     /// The store is closed.
     #[error("the store is closed")]
     Closed,

@@ -29,6 +29,7 @@ mod migrate;
 pub mod observer;
 mod obsolete;
 pub mod options;
+mod read_memory;
 mod spans;
 pub mod stats;
 pub mod store;

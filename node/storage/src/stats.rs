@@ -27,8 +27,10 @@ pub struct StoreStats {
     pub log_bytes: u64,
     /// Gauge: updates waiting for memory, the log or their key.
     pub waiting_updates: u64,
-    /// Gauge: lookups waiting for the disk.
+    /// Gauge: lookups waiting for the disk or for memory.
     pub waiting_reads: u64,
+    /// Gauge: memory reserved by large reads.
+    pub read_bytes: u64,
     /// Lookups served by a memtable.
     pub memtable_hits: u64,
     /// Tables probed by lookups (their filter did not exclude the key).

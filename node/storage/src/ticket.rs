@@ -5,6 +5,7 @@
 //! [`Abandon::abandoned`], so a lost job never leaves a waiter hanging. When many tickets wait for
 //! the progress of one [`Source`], each is just a position in it and needs no allocation.
 
+use crate::read_memory::ReadPermit;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -53,7 +54,11 @@ enum Slot<T> {
     Waiting(Option<Waker>),
     /// A thread is blocked on the condition variable.
     Blocking,
-    Arrived(T),
+    /// With the memory that was reserved for the value.
+    Arrived {
+        value: T,
+        _permit: Option<ReadPermit>,
+    },
     Taken,
 }
 
@@ -62,8 +67,8 @@ impl<T> Shared<T> {
         self.slot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn put(&self, value: T) {
-        let before = std::mem::replace(&mut *self.slot(), Slot::Arrived(value));
+    fn put(&self, value: T, permit: Option<ReadPermit>) {
+        let before = std::mem::replace(&mut *self.slot(), Slot::Arrived { value, _permit: permit });
         match before {
             Slot::Waiting(Some(waker)) => waker.wake(),
             // Notify only in this state, because it costs a system call even without a waiter.
@@ -88,7 +93,7 @@ impl<T> Ticket<T> {
     pub fn is_ready(&self) -> bool {
         match &self.0 {
             TicketState::Ready(value) => value.is_some(),
-            TicketState::Shared(shared) => matches!(*shared.slot(), Slot::Arrived(_)),
+            TicketState::Shared(shared) => matches!(*shared.slot(), Slot::Arrived { .. }),
             TicketState::Source(source, point) => source.poll(*point, None).is_some(),
         }
     }
@@ -110,7 +115,7 @@ impl<T> Ticket<T> {
                 let mut slot = shared.slot();
                 loop {
                     match std::mem::replace(&mut *slot, Slot::Taken) {
-                        Slot::Arrived(value) => return value,
+                        Slot::Arrived { value, .. } => return value,
                         _ => *slot = Slot::Blocking,
                     }
                     slot = shared.arrived.wait(slot).unwrap_or_else(PoisonError::into_inner);
@@ -131,17 +136,27 @@ impl<T: Abandon> Ticket<T> {
 
 impl<T: Abandon> Completer<T> {
     /// Delivers the value and wakes the waiter.
-    pub fn complete(mut self, value: T) {
+    pub fn complete(self, value: T) {
+        self.complete_holding(value, None);
+    }
+
+    /// Like [`Self::complete`], and keeps `permit` until the value is taken or dropped.
+    pub(crate) fn complete_holding(mut self, value: T, permit: Option<ReadPermit>) {
         if let Some(shared) = self.0.take() {
-            shared.put(value);
+            shared.put(value, permit);
         }
+    }
+
+    /// Whether the ticket still exists.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.0.as_ref().is_some_and(|shared| Arc::strong_count(shared) > 1)
     }
 }
 
 impl<T: Abandon> Drop for Completer<T> {
     fn drop(&mut self) {
         if let Some(shared) = self.0.take() {
-            shared.put(T::abandoned());
+            shared.put(T::abandoned(), None);
         }
     }
 }
@@ -166,7 +181,7 @@ impl<T> Future for Ticket<T> {
             TicketState::Shared(shared) => {
                 let mut slot = shared.slot();
                 match std::mem::replace(&mut *slot, Slot::Taken) {
-                    Slot::Arrived(value) => Poll::Ready(value),
+                    Slot::Arrived { value, .. } => Poll::Ready(value),
                     Slot::Waiting(_) | Slot::Blocking => {
                         *slot = Slot::Waiting(Some(context.waker().clone()));
                         Poll::Pending

@@ -30,12 +30,12 @@ impl Levels {
         &self,
         key: &TableKey,
         sequence: u64,
+        mode: ReadMode,
     ) -> Result<Option<Version>, ReadError> {
         let probe = Probe::new(key.as_bytes());
         for file in self.all().filter(|file| file.meta().min_seq <= sequence) {
             if file.table.excludes(&probe).is_none()
-                && let Lookup::Found { seq, value } =
-                    file.table.find(&probe, u64::MAX, ReadMode::Blocking)?
+                && let Lookup::Found { seq, value } = file.table.find(&probe, u64::MAX, mode)?
                 && seq & !FRAGMENT_BIT <= sequence
             {
                 return Ok(Some(Version::from_table_entry(seq, value)));

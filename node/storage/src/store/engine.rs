@@ -34,6 +34,7 @@ use crate::manifest::Manifest;
 use crate::memtable::{FrozenMemtable, Memtable};
 use crate::observer::Observer;
 use crate::options::StoreOptions;
+use crate::read_memory::ReadMemory;
 use crate::stats::{Counter, StoreStats};
 use crate::table::TableId;
 use arc_swap::{ArcSwap, ArcSwapOption};
@@ -62,6 +63,7 @@ pub(crate) struct Engine {
     pub(crate) tables: TableFactory,
     pub(crate) log: Arc<Log>,
     pub(crate) decoded: DecodedCache,
+    pub(crate) read_memory: Arc<ReadMemory>,
     pub(crate) key_locks: Arc<KeyLocks<PendingUpdate>>,
     pub(crate) stalled: Mutex<VecDeque<(TableKey, PendingUpdate)>>,
     /// The length of `stalled`, readable without its lock.
@@ -172,6 +174,7 @@ impl Engine {
 
     pub(crate) fn stats(&self) -> StoreStats {
         let state = self.state.load();
+        let (read_bytes, reads_without_memory) = self.read_memory.usage();
         let memory = |frozen: &Arc<FrozenMemtable>| frozen.memtable.bytes();
         let (cache, tables) =
             (self.tables.context().cache.stats(), self.tables.context().counters.stats());
@@ -188,7 +191,8 @@ impl Engine {
             cache_bytes: cache.bytes,
             log_bytes: self.log.metrics.bytes_on_disk.get(),
             waiting_updates: waiting,
-            waiting_reads: self.metrics.waiting_reads.get(),
+            waiting_reads: self.metrics.waiting_reads.get() + reads_without_memory as u64,
+            read_bytes: read_bytes as u64,
             memtable_hits: self.metrics.memtable_hits.get(),
             table_reads: tables.found + tables.filter_false_positives,
             filter_negatives: tables.filter_negatives,

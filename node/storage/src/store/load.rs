@@ -87,16 +87,27 @@ impl Engine {
     }
 
     /// Blocks on the disk. The caller holds the key's lock.
-    pub(super) fn find_blocking(&self, key: &TableKey, access: Access) -> Result<Found, ReadError> {
-        let Some(decoder) = access.decoder else { return self.lookup_whole(key).map(Found::from) };
+    pub(super) fn find_blocking(
+        &self,
+        key: &TableKey,
+        access: Access,
+        mode: ReadMode,
+    ) -> Result<Found, ReadError> {
+        let Some(decoder) = access.decoder else {
+            return self.lookup_whole(key, mode).map(Found::from);
+        };
         if let Some(cached) = self.decoded.get(key) {
             return self.resolve_cached(key, cached);
         }
         let range_drops = self.decoded.range_drops();
-        let mut version = self.lookup_whole(key)?;
+        let mut version = self.lookup_whole(key, mode)?;
         let Some(value) = version.value.as_mut().filter(|value| (decoder.applies_to)(value)) else {
             return Ok(version.into());
         };
+        // Decoding takes memory even if the value is in a memtable.
+        if mode.forbids(value.len()) {
+            return Err(ReadError::OverLimit { bytes: value.len() });
+        }
         if value.len() <= SHARED_VALUE_MAX_BYTES {
             *value = Bytes::copy_from_slice(value);
         }

@@ -20,6 +20,7 @@ mod quarantine;
 mod ranges;
 mod read;
 pub(crate) mod recovery;
+mod reserved;
 mod salvage;
 mod scrub;
 mod sweep;
@@ -38,6 +39,7 @@ pub use low_space::Room;
 pub use quarantine::LostRange;
 pub use read::{Chunk, Snapshot};
 pub use recovery::Recovery;
+use reserved::ReadCost;
 pub use salvage::{Salvaged, salvage};
 pub use sweep::{Interrupted, SweepEntry, Sweeper, Swept};
 pub use update::Applied;
@@ -99,13 +101,20 @@ impl Store {
 
     /// Like [`Self::load`], but decodes nothing, and returns only the end of a value with fragments.
     pub fn peek<D: Decoded>(&self, key: &TableKey) -> Ticket<Result<Option<Stored<D>>, ReadError>> {
+        self.peek_up_to(key, usize::MAX)
+    }
+
+    /// Like [`Self::peek`], but fails with [`ReadError::OverLimit`] instead of bringing more than
+    /// `max_bytes` into memory on a reader thread.
+    pub fn peek_up_to<D: Decoded>(
+        &self,
+        key: &TableKey,
+        max_bytes: usize,
+    ) -> Ticket<Result<Option<Stored<D>>, ReadError>> {
         self.peek_cached(key).map(Ticket::ready).unwrap_or_else(|| {
             let key = key.clone();
-            self.engine.read_on_reader(move |engine| {
-                Ok(engine
-                    .peek(&key, ReadMode::Blocking)?
-                    .ok_or(ReadError::Abandoned)?
-                    .into_stored())
+            self.engine.read_on_reader(ReadCost::lookup_up_to(max_bytes), move |engine, mode| {
+                Ok(engine.peek(&key, mode)?.ok_or(ReadError::Abandoned)?.into_stored())
             })
         })
     }
@@ -154,7 +163,17 @@ impl Store {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Ticket<Result<T, ReadError>> {
-        self.engine.read_on_reader(|_| Ok(work()))
+        self.compute_on(0, work)
+    }
+
+    /// Like [`Self::compute`], for work whose memory grows with the `bytes` of its input. They are
+    /// reserved like those of a read.
+    pub fn compute_on<T: Send + 'static>(
+        &self,
+        bytes: usize,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Ticket<Result<T, ReadError>> {
+        self.engine.compute(bytes, work)
     }
 
     /// Whether the observer is up to date for `key`: it has seen every change that was visible

@@ -1,6 +1,7 @@
 //! The read path: memtables first, then tables if that does not block, or else a reader thread.
 
 use super::engine::{Engine, ReadState};
+use super::reserved::ReadCost;
 use crate::error::ReadError;
 use crate::key::{BucketHash, TableKey};
 use crate::locks::exclusive;
@@ -58,22 +59,9 @@ impl Engine {
             return Ticket::ready(found);
         }
         let key = key.clone();
-        self.read_on_reader(move |engine| Ok(engine.lookup_whole(&key)?.value))
-    }
-
-    /// Fails with `Overloaded` if too many reads are waiting.
-    pub(super) fn read_on_reader<T: Send + 'static>(
-        self: &Arc<Self>,
-        read: impl FnOnce(&Self) -> Result<T, ReadError> + Send + 'static,
-    ) -> Ticket<Result<T, ReadError>> {
-        let (ticket, completer) = Ticket::pair();
-        let refused = self.submit_read(completer, |engine, completer| {
-            completer.complete(engine.inspect_read_result(read(engine)))
-        });
-        if let Err(completer) = refused {
-            completer.complete(Err(ReadError::Overloaded));
-        }
-        ticket
+        self.read_on_reader(ReadCost::LOOKUP, move |engine, mode| {
+            Ok(engine.lookup_whole(&key, mode)?.value)
+        })
     }
 
     /// Runs a lookup that returns `None` if it would have to wait.
@@ -135,13 +123,18 @@ impl Engine {
     }
 
     /// Returns the newest version of a key with all its fragments, blocking on the disk.
-    pub(crate) fn lookup_whole(&self, key: &TableKey) -> Result<Version, ReadError> {
+    pub(crate) fn lookup_whole(
+        &self,
+        key: &TableKey,
+        mode: ReadMode,
+    ) -> Result<Version, ReadError> {
         let state = self.state.load_full();
         let found = match lookup_in_memtables(&state, key) {
             Some(version) => version,
-            None => state.levels.get(key, ReadMode::Blocking)?.ok_or(ReadError::Abandoned)?,
+            None => state.levels.get(key, mode)?.ok_or(ReadError::Abandoned)?,
         };
-        let found = state.with_predecessors(key, state.ranges.resolve(key.as_bytes(), found)?)?;
+        let found =
+            state.with_predecessors(key, state.ranges.resolve(key.as_bytes(), found)?, mode)?;
         if found.is_fragment() { Err(ReadError::Lost) } else { Ok(found) }
     }
 
@@ -196,8 +189,8 @@ impl Engine {
             return Ticket::ready(Ok(chunk));
         }
         let (snapshot, from, to) = (snapshot.clone(), from.clone(), to.cloned());
-        self.read_on_reader(move |_| {
-            snapshot.chunk((&from, to.as_ref()), max_entries, max_bytes, ReadMode::Blocking)
+        self.read_on_reader(ReadCost::SCAN, move |_, mode| {
+            snapshot.chunk((&from, to.as_ref()), max_entries, max_bytes, mode)
         })
     }
 }
@@ -232,13 +225,14 @@ impl ReadState {
         &self,
         key: &TableKey,
         sequence: u64,
+        mode: ReadMode,
     ) -> Result<Option<Version>, ReadError> {
         let frozen = self.frozen.iter().rev().map(|frozen| &frozen.memtable);
         match std::iter::once(&self.active)
             .chain(frozen)
             .find_map(|one| one.get_up_to(key, sequence))
         {
-            None => self.levels.get_up_to(key, sequence),
+            None => self.levels.get_up_to(key, sequence, mode),
             found => Ok(found),
         }
     }
@@ -248,10 +242,11 @@ impl ReadState {
         &self,
         key: &TableKey,
         version: Version,
+        mode: ReadMode,
     ) -> Result<Version, ReadError> {
         let mut failure = None;
         let joined = version.joined(|sequence| {
-            self.get_up_to(key, sequence).map_err(|error| failure = Some(error)).ok()?
+            self.get_up_to(key, sequence, mode).map_err(|error| failure = Some(error)).ok()?
         });
         failure.map_or(Ok(joined), Err)
     }

@@ -91,6 +91,7 @@ pub(crate) fn open(
         log,
         tables,
         decoded: Default::default(),
+        read_memory: Arc::default(),
         key_locks: KeyLocks::new(options.waiting_updates_max),
         stalled: Mutex::new(VecDeque::new()),
         stalled_count: AtomicUsize::new(0),

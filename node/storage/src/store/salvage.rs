@@ -207,9 +207,13 @@ fn revert_broken_values(engine: &Arc<Engine>, maintenance: &Manual) -> Result<()
     for (key, newest) in versions.filter(|(_, version)| version.is_fragment()) {
         let mut complete = newest.clone();
         while complete.is_fragment() {
-            let older = state.get_up_to(&key, complete.predecessor.min(complete.sequence - 1))?;
+            let older = state.get_up_to(
+                &key,
+                complete.predecessor.min(complete.sequence - 1),
+                ReadMode::Blocking,
+            )?;
             let older = state.ranges.after_drops(key.as_bytes(), older.unwrap_or(Version::ABSENT));
-            complete = state.with_predecessors(&key, older)?;
+            complete = state.with_predecessors(&key, older, ReadMode::Blocking)?;
         }
         let change = complete.value.map_or(Change::Erase, Change::Put);
         engine.apply(&key, newest.into(), Durability::Memory, |_| (Edit::Plain(change), ()))?;

@@ -4,6 +4,7 @@
 use super::engine::{Engine, FailOnPanic};
 use super::key_locks::{EnterResult, KeyGuard};
 use super::load::Access;
+use super::reserved::ReadJob;
 use super::write_throttle::{Admission, Backlog, admission};
 use crate::change::Change;
 use crate::decoded::{Decoded, Edit, Found, Stored};
@@ -13,6 +14,8 @@ use crate::key::TableKey;
 use crate::locks::{lock, shared};
 use crate::log::{LogJobRunner, patch, record};
 use crate::maintenance::Lane;
+use crate::read_memory::{READ_MEMORY_BYTES, ReadPermit};
+use crate::table::ReadMode;
 use crate::ticket::Ticket;
 use crate::version::{Version, encode_fragment};
 use bytes::Bytes;
@@ -50,8 +53,38 @@ pub(crate) struct PendingUpdate {
     run: Box<PendingWork>,
 }
 
-/// Called with the key's newest version, or the error that prevents the operation.
-type PendingWork = dyn FnOnce(&Arc<Engine>, &TableKey, Result<Found, WriteError>) + Send;
+/// Called with the key's newest version and the memory that was reserved to read it, or with the
+/// error that prevents the operation.
+type PendingWork =
+    dyn FnOnce(&Arc<Engine>, &TableKey, Result<(Found, Option<ReadPermit>), WriteError>) + Send;
+
+/// The first operation in a key's queue, when it needs a reader thread.
+struct QueueHead(KeyGuard<PendingUpdate>, PendingUpdate);
+
+impl ReadJob for QueueHead {
+    type Found = Found;
+
+    fn read(&self, engine: &Engine, mode: ReadMode) -> Result<Found, ReadError> {
+        engine.find_blocking(self.0.key(), self.1.access, mode)
+    }
+
+    fn finish(
+        self,
+        engine: &Arc<Engine>,
+        found: Result<Found, ReadError>,
+        permit: Option<ReadPermit>,
+    ) {
+        let Self(mut key_guard, work) = self;
+        let found = found.map(|found| (found, permit)).map_err(|error| match error {
+            ReadError::Overloaded => WriteError::Overloaded,
+            error => WriteError::Read(error),
+        });
+        engine.run_or_stall(key_guard.key(), work, found);
+        if let Some(next) = key_guard.next() {
+            engine.run_key_queue(key_guard, next);
+        }
+    }
+}
 
 /// What an update writes, with the decoded form of the result if that is to be cached.
 struct Written {
@@ -72,7 +105,7 @@ where
 {
     let (ticket, completer) = Ticket::pair();
     let run: Box<PendingWork> = Box::new(move |engine, key, found| {
-        completer.complete(found.and_then(|old| engine.apply(key, old, durability, f)));
+        completer.complete(found.and_then(|(old, _permit)| engine.apply(key, old, durability, f)));
         engine.freeze_if_full();
     });
     (ticket, PendingUpdate { access, run })
@@ -105,11 +138,10 @@ impl Engine {
             return Ticket::ready(found.map(Found::into_stored));
         }
         let (ticket, completer) = Ticket::pair();
-        let run: Box<PendingWork> = Box::new(move |_, _, found| {
-            completer.complete(found.map(Found::into_stored).map_err(|error| match error {
-                WriteError::Read(error) => error,
-                _ => ReadError::Overloaded,
-            }));
+        let run: Box<PendingWork> = Box::new(move |_, _, found| match found {
+            Ok((found, permit)) => completer.complete_holding(Ok(found.into_stored()), permit),
+            Err(WriteError::Read(error)) => completer.complete(Err(error)),
+            Err(_) => completer.complete(Err(ReadError::Overloaded)),
         });
         self.enqueue(key, PendingUpdate { access, run });
         ticket
@@ -317,7 +349,7 @@ impl Engine {
                 Err(error) => Err(error),
             };
             match found {
-                Ok(Some(version)) => (work.run)(self, key_guard.key(), Ok(version)),
+                Ok(Some(version)) => self.run_or_stall(key_guard.key(), work, Ok((version, None))),
                 Ok(None) => return self.run_key_queue_on_reader(key_guard, work),
                 Err(error) => (work.run)(self, key_guard.key(), Err(error)),
             }
@@ -328,21 +360,29 @@ impl Engine {
         }
     }
 
+    /// Runs an operation that was admitted before it waited. A small update of a large value writes
+    /// all of it, so an update stalls again if others have overfilled the memtable meanwhile.
+    fn run_or_stall(
+        self: &Arc<Self>,
+        key: &TableKey,
+        work: PendingUpdate,
+        found: Result<(Found, Option<ReadPermit>), WriteError>,
+    ) {
+        let limit = self.options.memtable_bytes.saturating_add(READ_MEMORY_BYTES);
+        if !work.access.is_read && self.state.load().active.bytes() >= limit && self.is_full() {
+            drop(found);
+            return self.admit(key, work);
+        }
+        (work.run)(self, key, found);
+    }
+
     fn run_key_queue_on_reader(
         self: &Arc<Self>,
         key_guard: KeyGuard<PendingUpdate>,
         work: PendingUpdate,
     ) {
-        let refused = self.submit_read((key_guard, work), |engine, (mut key_guard, work)| {
-            let found = engine
-                .inspect_read_result(engine.find_blocking(key_guard.key(), work.access))
-                .map_err(WriteError::Read);
-            (work.run)(engine, key_guard.key(), found);
-            if let Some(next) = key_guard.next() {
-                engine.run_key_queue(key_guard, next);
-            }
-        });
-        if let Err((mut key_guard, mut work)) = refused {
+        let refused = self.submit_read(QueueHead(key_guard, work), Self::run_lookup);
+        if let Err(QueueHead(mut key_guard, mut work)) = refused {
             // Every update queued for this key would need the same read.
             loop {
                 self.metrics.refused.add(1);

@@ -5,7 +5,8 @@
 //! block cache, so a scan cannot evict hot blocks or skew the cache's counters.
 
 use super::block::{BadBlock, Block, BlockCursor};
-use super::frame::{BlockHandle, BlockKind};
+use super::fetch::{CACHED_READ_MAX_BYTES, check_limit};
+use super::frame::{BlockHandle, BlockKind, content_bytes};
 use super::index_cursor::IndexCursor;
 use super::lookup::ReadMode;
 use super::{Table, TableError};
@@ -159,8 +160,17 @@ impl TableCursor {
         Ok(())
     }
 
+    /// Fails if the read mode does not allow a block of this size.
+    fn check_size(&self, bytes: usize) -> Result<(), TableError> {
+        if self.mode == ReadMode::CachedOnly && bytes > CACHED_READ_MAX_BYTES as usize {
+            return Err(TableError::NeedsDisk);
+        }
+        check_limit(self.mode, BlockKind::Data, bytes)
+    }
+
     fn data_block(&mut self, at: BlockHandle) -> Result<Block, TableError> {
         self.table.check_bounds(at)?;
+        self.check_size(at.len as usize)?;
         let inside = |window: &ReadWindow| {
             let start = usize::try_from(at.offset.checked_sub(window.offset)?).ok()?;
             let end = start.checked_add(at.len as usize)?;
@@ -174,7 +184,9 @@ impl TableCursor {
                 self.next_window = (self.next_window.saturating_mul(2)).min(self.read_ahead);
                 let mut buffer = vec![0; bytes.max(at.len as usize)];
                 match self.mode {
-                    ReadMode::Blocking => self.table.read(at.offset, &mut buffer)?,
+                    ReadMode::Blocking | ReadMode::UpTo(_) => {
+                        self.table.read(at.offset, &mut buffer)?
+                    }
                     ReadMode::CachedOnly => {
                         let is_cached = self.table.file.try_read_cached(at.offset, &mut buffer);
                         if !is_cached.unwrap_or(false) {
@@ -186,6 +198,7 @@ impl TableCursor {
                 self.window.bytes.slice(..at.len as usize)
             }
         };
+        self.check_size(content_bytes(&stored))?;
         let content = self.table.open_block(&stored, at, BlockKind::Data)?;
         Block::parse(content).map_err(|BadBlock| self.malformed(at))
     }

@@ -42,6 +42,9 @@ pub enum TableError {
     /// thread that may block.
     #[error("the lookup needs a disk read, but the caller cannot block")]
     NeedsDisk,
+    /// A data block exceeds the limit of [`ReadMode::UpTo`](super::ReadMode::UpTo).
+    #[error("a block of {0} bytes exceeds the limit of the read")]
+    OverLimit(usize),
     /// The callback passed to [`Table::verify`](super::Table::verify) returned false, which ends
     /// the scrub early. Nothing was changed.
     #[error("interrupted before completion")]
@@ -53,6 +56,7 @@ impl From<TableError> for ReadError {
         match error {
             TableError::Io(failure) => ReadError::Io(failure),
             TableError::Damaged(damage) => ReadError::Damaged(damage),
+            TableError::OverLimit(bytes) => ReadError::OverLimit { bytes },
             other => ReadError::Damaged(Damage {
                 path: PathBuf::new(),
                 offset: 0,

@@ -21,6 +21,13 @@ pub(super) enum FilterResult {
     NeedsDisk,
 }
 
+pub(super) fn check_limit(mode: ReadMode, kind: BlockKind, bytes: usize) -> Result<(), TableError> {
+    match kind == BlockKind::Data && mode.forbids(bytes) {
+        true => Err(TableError::OverLimit(bytes)),
+        false => Ok(()),
+    }
+}
+
 impl Table {
     /// Checks a hash against the filter. A page that is unavailable or damaged never yields `No`.
     pub(super) fn check_filter(&self, hash: u64, mode: ReadMode) -> FilterResult {
@@ -120,9 +127,10 @@ impl Table {
         if mode == ReadMode::CachedOnly && handle.len > CACHED_READ_MAX_BYTES {
             return Ok(None);
         }
+        check_limit(mode, kind, handle.len as usize)?;
         let mut stored = vec![0; handle.len as usize];
         match mode {
-            ReadMode::Blocking => self.read(handle.offset, &mut stored)?,
+            ReadMode::Blocking | ReadMode::UpTo(_) => self.read(handle.offset, &mut stored)?,
             // An error here is left to the blocking read, which reports it.
             ReadMode::CachedOnly => match self.file.try_read_cached(handle.offset, &mut stored) {
                 Ok(true) => {}
@@ -133,6 +141,7 @@ impl Table {
         if mode == ReadMode::CachedOnly && content_bytes(&stored) > CACHED_READ_MAX_BYTES as usize {
             return Ok(None);
         }
+        check_limit(mode, kind, content_bytes(&stored))?;
         self.open_block(&stored.into(), handle, kind).map(Some)
     }
 

@@ -16,6 +16,15 @@ pub enum ReadMode {
     CachedOnly,
     /// Read from disk if necessary.
     Blocking,
+    /// Like `Blocking`, but fail instead of loading a data block of more than this many bytes.
+    UpTo(usize),
+}
+
+impl ReadMode {
+    /// Returns whether loading `bytes` would exceed the limit of [`Self::UpTo`].
+    pub(crate) fn forbids(self, bytes: usize) -> bool {
+        matches!(self, Self::UpTo(limit) if bytes > limit)
+    }
 }
 
 /// The stage of a lookup that found the key absent.

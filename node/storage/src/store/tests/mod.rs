@@ -10,6 +10,7 @@ mod fault_sweep;
 mod faults;
 mod fragments;
 mod garbage;
+mod large_reads;
 mod low_space;
 mod model;
 mod observed;

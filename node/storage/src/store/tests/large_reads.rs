@@ -1,0 +1,58 @@
+//! Large values are read only as fast as their callers take them.
+
+use super::*;
+
+const VALUE_BYTES: usize = 3 << 20;
+
+/// Returns a store whose tables hold `count` large values.
+fn rig_with(count: u64) -> Rig {
+    let rig = Rig::new(StoreOptions { cache_bytes: 0, ..StoreOptions::new(DIR) });
+    (0..count).for_each(|number| rig.put(number, &vec![number as u8; VALUE_BYTES]).unwrap());
+    rig.flush();
+    rig
+}
+
+#[test]
+fn large_lookups_wait_until_earlier_results_are_taken() {
+    let rig = rig_with(6);
+    rig.put(100, b"small").unwrap();
+    rig.flush();
+    let mut tickets = Vec::from_iter((0..6).map(|number| rig.store.get(&key(number))));
+    // A small value is read while the large ones wait.
+    let small = rig.store.compute(|| ());
+    rig.run_until_ready(small).unwrap();
+    assert_eq!(rig.get(100).unwrap().unwrap(), "small");
+    let stats = rig.store.stats();
+    assert_eq!((stats.read_bytes, stats.waiting_reads), (16 << 20, 2));
+    assert_eq!(tickets.iter().filter(|ticket| ticket.is_ready()).count(), 4);
+    // One caller gives up, and another takes its value. That makes room for the rest.
+    drop(tickets.remove(0));
+    for (ticket, number) in tickets.into_iter().zip(1..) {
+        assert!(rig.run_until_ready(ticket).unwrap().unwrap() == vec![number; VALUE_BYTES]);
+    }
+    assert_eq!(rig.store.stats().read_bytes, 0);
+}
+
+#[test]
+fn limited_lookup_reports_the_size_of_a_larger_value() {
+    let rig = rig_with(1);
+    let peek =
+        |max_bytes| rig.run_until_ready(rig.store.peek_up_to::<DecodedCopy>(&key(0), max_bytes));
+    let Err(ReadError::OverLimit { bytes }) = peek(1 << 20) else { panic!("the value was read") };
+    assert!((VALUE_BYTES..VALUE_BYTES + 100).contains(&bytes), "{bytes}");
+    assert_eq!(peek(bytes).unwrap().unwrap().bytes.len(), VALUE_BYTES);
+}
+
+#[test]
+fn queued_updates_of_a_large_value_do_not_overfill_the_memtable() {
+    let rig = rig_with(1);
+    let rewrite = |old: Option<&[u8]>| (Change::Put([old.unwrap(), b"+"].concat().into()), ());
+    // All are admitted while the memtable is empty, and wait for the first one's read.
+    let updates =
+        Vec::from_iter((0..70).map(|_| rig.store.update(&key(0), Durability::Memory, rewrite)));
+    rig.run_until_ready(rig.store.compute(|| ())).unwrap();
+    let bytes = rig.store.stats().memtable_bytes;
+    assert!(bytes < 130 << 20, "{bytes}");
+    updates.into_iter().for_each(|update| drop(rig.run_until_ready(update).unwrap()));
+    assert_eq!(rig.get(0).unwrap().unwrap().len(), VALUE_BYTES + 70);
+}
