@@ -204,9 +204,14 @@ impl Pressure {
         if self.unread_bytes() < max_bytes {
             return Ok(());
         }
+        Err(self.count_lack_of_memory())
+    }
+
+    /// Counts a client's request that is rejected for lack of memory.
+    pub fn count_lack_of_memory(&self) -> ShedReason {
         self.admission.borrow_mut().count_rejection();
         self.count_refused(WorkKind::Client, ShedReason::Bytes);
-        Err(ShedReason::Bytes)
+        ShedReason::Bytes
     }
 
     /// Checks whether the work would be admitted now. A failure is counted as a rejection.

@@ -40,6 +40,7 @@ mod hinted_handoff;
 mod ignored_headers;
 mod kill_one;
 mod large_collections;
+mod large_values;
 mod last_write;
 mod late_requests;
 mod latency;

@@ -200,6 +200,7 @@ fn put(
         responders: Default::default(),
         replicas: plan.replicas(),
         now_ms,
+        memory: Default::default(),
     });
     Ok(PutOutcome {
         token,

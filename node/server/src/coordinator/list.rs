@@ -14,9 +14,10 @@
 //! Invariants: up to its end, a page contains each key that the queried owners hold exactly once.
 //! No state is kept between pages, since the cursor holds the position. Memory is bounded by a page
 //! (10,000 keys or 4 MiB of values) and eight chunks per queried replica. A chunk ends after 256
-//! KiB, 16,384 entries or half of the remaining time (`replica/scan.rs`). A listener serves 16
-//! lists at a time.
+//! KiB, 16,384 entries or half of the remaining time (`replica/scan.rs`). Larger records need a
+//! reservation (`list/memory.rs`). A listener serves 16 lists at a time.
 
+mod memory;
 pub(super) mod mode_check;
 mod resolve;
 pub(super) mod scan;
@@ -39,6 +40,7 @@ use super::request::{ConflictMode, ListPage, ListRequest, ListedKey, Responders}
 use super::worker::Worker;
 use super::worker::plan::Plan;
 use crate::replica::ClusterView;
+use memory::PageMemory;
 use resolve::ResolvedRow;
 use scan::{CHUNK_BYTES, ScanChunk, Scanner};
 
@@ -61,7 +63,8 @@ const MAX_CONCURRENT_READS: usize = 16;
 pub async fn list(worker: &Worker, request: &ListRequest) -> Result<ListPage, RequestError> {
     let view = worker.views.load();
     let from = start_position(&view, request)?;
-    let mut builder = PageBuilder::new(worker, request, &view, from)?;
+    let memory = &PageMemory::new(&worker.serial.memory.pages);
+    let mut builder = PageBuilder::new(worker, request, (&view, memory), from)?;
     let half = request.deadline.saturating_duration_since(Instant::now()) / 2;
     let page_deadline = Instant::now() + request.page_time.map_or(half, |time| time.min(half));
     let mut slice_started = Instant::now();
@@ -75,6 +78,10 @@ pub async fn list(worker: &Worker, request: &ListRequest) -> Result<ListPage, Re
             break;
         }
         if let Err(error) = builder.scan_round(&position).await {
+            if builder.keys.is_empty() && Box::pin(memory.wait(request.deadline)).await? {
+                builder.lookahead = 1;
+                continue;
+            }
             // Returns the keys found so far. The request for the next page gets the error.
             if builder.has_advanced {
                 break;
@@ -133,7 +140,7 @@ impl<'a> PageBuilder<'a> {
     fn new(
         worker: &'a Worker,
         request: &'a ListRequest,
-        view: &ClusterView,
+        (view, memory): (&ClusterView, &'a PageMemory<'a>),
         from: ListPosition,
     ) -> Result<Self, RequestError> {
         let formed = view.formed.as_ref().ok_or(RequestError::NotFormed)?;
@@ -145,7 +152,7 @@ impl<'a> PageBuilder<'a> {
         Ok(Self {
             worker,
             request,
-            scanner: Scanner { worker, request, level, sloppy, chunk_bytes: CHUNK_BYTES },
+            scanner: Scanner { worker, request, level, sloppy, chunk_bytes: CHUNK_BYTES, memory },
             position: Some(from),
             has_advanced: false,
             lookahead: if request.is_sparse { SPARSE_LOOKAHEAD } else { 1 },
@@ -297,6 +304,7 @@ impl<'a> PageBuilder<'a> {
             fallbacks: self.fallbacks,
             owners: self.owners,
             now_ms: self.now_ms,
+            memory: self.scanner.memory.take(),
         }
     }
 }

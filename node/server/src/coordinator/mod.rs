@@ -59,12 +59,14 @@ pub use request::waiters::{PopOutcome, Popped, WaitEnd};
 pub use request::*;
 pub use survey::survey;
 pub use worker::latency::Latencies;
+pub use worker::memory::{MemoryPool, MemoryPools};
 pub use worker::metrics::Metrics;
 pub use worker::script_cache::ScriptCache;
 pub use worker::{SerialState, Worker, WorkerState};
 pub use write::commands::exceeds_frame_size;
 
 pub use crate::peer::ScriptRequest;
+pub use crate::replica::HeldMemory;
 
 impl Coordinator for Worker {
     fn get(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>> {
@@ -73,6 +75,16 @@ impl Coordinator for Worker {
             let sloppy = request.sloppy;
             let outcome = route::get(self, request).await?;
             outcome.confirm_if_absent(sloppy)?;
+            Ok(outcome)
+        })
+    }
+
+    fn head(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<HeadOutcome, RequestError>> {
+        self.sampler.count(&request.bucket, &request.key, 1);
+        Box::pin(async move {
+            let sloppy = request.sloppy;
+            let outcome = route::head::head(self, request).await?;
+            outcome.read.confirm_if_absent(sloppy)?;
             Ok(outcome)
         })
     }

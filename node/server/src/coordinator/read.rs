@@ -1,10 +1,11 @@
 //! The read operation: a quorum read, then a read repair if replicas differ. It is repeated if the
-//! owners change. Any member can coordinate a read, whether it owns the key or not.
+//! owners change, or once there is memory for its records. Any member can coordinate a read, whether it owns the key or not.
 
 pub(super) mod full_disks;
 pub(super) mod quorum_read;
 pub(super) mod repair;
 
+use std::cell::Cell;
 use std::rc::Rc;
 
 use super::quorum::Stop;
@@ -12,6 +13,7 @@ use super::request::Responders;
 use super::request::error::RequestError;
 use super::worker::Worker;
 use super::worker::plan::{Plan, QuorumOptions};
+use crate::replica::HeldMemory;
 use quorum_read::{KnownDigest, Prior, ReadResult, Unfinished};
 use repair as read_repair;
 
@@ -42,10 +44,14 @@ pub(super) async fn finish(
     options: &QuorumOptions,
     mut unfinished: Unfinished,
 ) -> Result<ReadResult, RequestError> {
-    let mut corrupt = Vec::new();
+    let (mut corrupt, mut bytes) = (Vec::new(), 0);
     loop {
         let stop = match unfinished {
             Unfinished::Stopped(stop) => stop,
+            Unfinished::NeedsMemory(needed) => {
+                bytes = needed.max(bytes);
+                Stop::Replan(plan.view.epoch())
+            }
             Unfinished::Large => Stop::Replan(plan.view.epoch()),
             Unfinished::Corrupt(node) => {
                 corrupt.push(node);
@@ -59,22 +65,24 @@ pub(super) async fn finish(
                 }
             }
         };
-        plan = match stop {
+        let epoch = match stop {
             Stop::Failed(error) => return Err(error),
-            Stop::Replan(epoch) => worker.replan(&plan, epoch, options.deadline).await?,
+            Stop::Replan(epoch) => epoch,
         };
-        unfinished =
-            match attempt(worker, &plan, options, Prior { corrupt: &corrupt, ..Prior::default() })
-                .await
-            {
-                Ok(read) => return Ok(read),
-                Err(unfinished) => unfinished,
-            };
+        let mut memory = HeldMemory::default();
+        worker.serial.memory.reads.wait_for(&mut memory, bytes, options.deadline).await?;
+        plan = worker.replan(&plan, epoch, options.deadline).await?;
+        let reserved = Some((bytes, &Cell::new(memory)));
+        let prior = Prior { corrupt: &corrupt, reserved, ..Prior::default() };
+        unfinished = match attempt(worker, &plan, options, prior).await {
+            Ok(read) => return Ok(read),
+            Err(unfinished) => unfinished,
+        };
     }
 }
 
 /// Runs one attempt as a batch of one key.
-async fn attempt(
+pub(super) async fn attempt(
     worker: &Worker,
     plan: &Rc<Plan>,
     options: &QuorumOptions,

@@ -27,6 +27,7 @@ use tokio::time::Instant;
 
 use crate::peer::ScriptRequest;
 use crate::planted::{Bug, is_planted};
+use crate::replica::HeldMemory;
 use crate::time_slice;
 use conditions::{Conditions, EntityTags};
 use error::RequestError;
@@ -189,6 +190,16 @@ pub struct GetOutcome {
     pub replicas: u32,
     /// The coordinator's wall clock in Unix milliseconds, against which expiry is checked.
     pub now_ms: u64,
+    /// Reserved for `set`. Drop the outcome before waiting for another read.
+    pub memory: HeldMemory,
+}
+
+/// The result of a read whose client needs no value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeadOutcome {
+    pub read: GetOutcome,
+    /// The size of the key's only value, if `read` holds a stub in its place.
+    pub omitted_bytes: Option<u64>,
 }
 
 impl GetOutcome {
@@ -420,6 +431,8 @@ pub struct ListPage {
     pub owners: u32,
     /// The coordinator's wall clock in Unix milliseconds, against which expiry was checked.
     pub now_ms: u64,
+    /// Reserved for the large values. Drop it before asking for another page.
+    pub memory: HeldMemory,
 }
 
 /// A digest of the contents of a hash range, on which a majority of its owners agree.
@@ -473,6 +486,11 @@ pub trait Interpreter {
 pub trait Coordinator {
     /// Reads one key. An outcome without a value has passed [`Responders::confirm_absence`].
     fn get(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<GetOutcome, RequestError>>;
+    /// Like [`Self::get`], but may leave a large value at its owners.
+    fn head(&self, request: GetRequest) -> LocalBoxFuture<'_, Result<HeadOutcome, RequestError>> {
+        let read = self.get(request);
+        Box::pin(async { Ok(HeadOutcome { read: read.await?, omitted_bytes: None }) })
+    }
     /// Reads one key as soon as it has a new version, or when the wait ends.
     fn watch(
         &self,

@@ -4,6 +4,7 @@
 mod delegate;
 pub mod flat_result;
 pub(super) mod forward;
+pub(super) mod head;
 pub(super) mod keys;
 mod query;
 pub(super) mod retried_put;
@@ -70,12 +71,16 @@ async fn coordinate_get(
     get: &GetRequest,
 ) -> Result<GetOutcome, RequestError> {
     let options = plan.read_options(get.r, get.sloppy, get.deadline);
-    let ReadResult { state, agreed, responders } = read(worker, plan, &options).await?;
-    let set = state.set;
+    Ok(get_outcome(worker, plan, read(worker, plan, &options).await?))
+}
+
+fn get_outcome(worker: &Worker, plan: &Plan, read: ReadResult) -> GetOutcome {
+    let ReadResult { state, agreed, responders } = read;
+    let (set, memory) = (state.set, state.memory);
     let token = plan.read_token(&set);
     let (conflict_mode, replicas, now_ms) =
         (plan.conflict_mode(), plan.replicas(), plan.now_ms(&worker.replica));
-    Ok(GetOutcome { set, conflict_mode, token, agreed, responders, replicas, now_ms })
+    GetOutcome { set, conflict_mode, token, agreed, responders, replicas, now_ms, memory }
 }
 
 pub(super) async fn request(

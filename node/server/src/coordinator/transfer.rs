@@ -34,6 +34,7 @@ use tokio::time::Instant;
 use super::request::error::RequestError;
 use super::request::transfer::{TransferError, TransferOutcome, TransferRequest};
 use super::worker::Worker;
+use super::worker::memory::Reservation;
 use super::worker::plan::Plan;
 use content::{KeyContent, Snapshot};
 use exclusive::Exclusive;
@@ -47,6 +48,8 @@ struct Transfer<'a> {
     destination: &'a Exclusive<'a>,
     /// The content that has been written to the destination.
     copied: Option<KeyContent>,
+    /// For the source's content.
+    memory: Reservation<'a>,
 }
 
 pub(super) async fn transfer(
@@ -62,7 +65,10 @@ pub(super) async fn transfer(
     let second = Exclusive::acquire(worker, source.max(destination), *timeout).await?;
     let (source, destination) =
         if source < destination { (&first, &second) } else { (&second, &first) };
-    let transfer = Transfer { worker, request: &request, source, destination, copied: None };
+    let mut memory = worker.serial.memory.transfers.reservation();
+    memory.wait_for(source.local_bytes().await, source.next_deadline()?).await?;
+    let transfer =
+        Transfer { worker, request: &request, source, destination, copied: None, memory };
     Box::pin(transfer.run(*timeout)).await
 }
 
@@ -91,7 +97,7 @@ impl Transfer<'_> {
         let Self { source, destination, request, .. } = *self;
         let incarnation = destination.plan()?.incarnation();
         let target = snapshot(destination, !request.replaces && self.copied.is_some()).await?;
-        let Snapshot { content, fingerprint } = snapshot(source, true).await?;
+        let Snapshot { content, fingerprint } = self.read_source().await?;
         let Some(content) = content else { return self.without_source() };
         match (target.content.filter(|_| !request.replaces), &self.copied) {
             (Some(_), None) => return Ok(TransferOutcome::Exists),
@@ -122,6 +128,19 @@ impl Transfer<'_> {
                 .await?
             || was_set_since(source, old_source).await?;
         if is_done { Ok(TransferOutcome::Done) } else { Err(TransferError::Contended) }
+    }
+
+    /// Reads the source, and again after a wait if its content does not fit the memory that is free.
+    async fn read_source(&mut self) -> Result<Snapshot, RequestError> {
+        loop {
+            let found = snapshot(self.source, true).await?;
+            let bytes = found.content.as_ref().map_or(0, KeyContent::bytes);
+            if self.memory.try_grow(bytes) {
+                return Ok(found);
+            }
+            drop(found);
+            self.memory.wait_to_repeat(bytes, self.source.next_deadline()?).await?;
+        }
     }
 
     fn without_source(&self) -> Result<TransferOutcome, TransferError> {

@@ -128,7 +128,7 @@ async fn join_contexts(worker: &Worker, plan: &Rc<Plan>, nodes: &[NodeId], merge
             worker.fetch_fallback(plan, node, inbox.responder());
         } else if node != plan.view.me {
             worker.send(plan, node, Fetch::Record(worker.known_versions(plan)), inbox.responder());
-        } else if let Some(version) = worker.fetch_local(plan, || inbox.responder()) {
+        } else if let Some(version) = worker.fetch_local(plan, usize::MAX, || inbox.responder()) {
             inbox.responder().respond(node, version);
         }
     }

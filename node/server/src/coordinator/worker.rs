@@ -39,7 +39,7 @@ use crate::replica::{Acceptor, ClusterView, EntryGuard, HintStore, Replica, Shar
 use crate::suspension::Suspensions;
 use latency::{Latencies, SLOW};
 use lease_table::LeaseTable;
-use memory::MemoryPool;
+use memory::MemoryPools;
 use metrics::Metrics;
 use peer_clocks::{PeerClocks, SteadyClock};
 use placement::{Placement, PlacementCache};
@@ -112,17 +112,14 @@ pub struct SerialState {
     pub(super) leases: LeaseTable,
     /// The keys whose lease this node had to wait for.
     pub(super) contended: RecentKeys,
-    /// For the values and results of atomic rounds.
-    pub(super) round_memory: MemoryPool,
-    /// For the results of non-atomic commands.
-    pub(super) result_memory: MemoryPool,
+    pub memory: MemoryPools,
     /// See [`kvasir_core::atomic::RoundParams::window_ms`].
     pub(super) window_ms: u64,
 }
 
 impl SerialState {
     /// `random` is drawn at each boot. `min_age` is the age below which no tombstone is erased.
-    pub fn new(acceptor: Acceptor, random: u64, min_age: Duration) -> Self {
+    pub fn new(acceptor: Acceptor, random: u64, min_age: Duration, memory: MemoryPools) -> Self {
         let window_ms = WINDOW_MAX_MS.min(min_age.as_millis() as u64 / 2);
         Self {
             acceptor,
@@ -133,9 +130,7 @@ impl SerialState {
             waiters: SharedWaiters::default(),
             leases: LeaseTable::default(),
             contended: RecentKeys::default(),
-            // This counts each value once, although a Paxos round holds about six copies.
-            round_memory: MemoryPool::new(32 << 20),
-            result_memory: MemoryPool::new(64 << 20),
+            memory,
             window_ms,
         }
     }

@@ -13,8 +13,16 @@ pub const SINGLE_WEIGHT: Quota = Quota { count: 1, bytes: 0 };
 /// The weight of a batch: the number of items that it runs concurrently.
 pub const BATCH_WEIGHT: Quota = Quota { count: MAX_CONCURRENT_ITEMS, bytes: 0 };
 
+/// The most that the keys of one request count towards the memory of all requests.
+pub const KEYS_MAX_BYTES: usize = 32 << 20;
+/// Approximate memory of a key's step and result.
+const KEY_BYTES: usize = 512;
+/// Up to this many keys count as no memory, so that larger requests cannot crowd them out.
+const FEW_KEYS: usize = 256;
+
 pub fn weight_of_keys(keys: usize) -> Quota {
-    Quota { count: keys.min(MAX_CONCURRENT_ITEMS), bytes: 0 }
+    let bytes = if keys > FEW_KEYS { (keys * KEY_BYTES).min(KEYS_MAX_BYTES) } else { 0 };
+    Quota { count: keys.min(MAX_CONCURRENT_ITEMS), bytes }
 }
 
 /// The admission control of one worker.
@@ -29,7 +37,7 @@ pub struct AdmissionGate {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{}", match .full {
     ShedReason::Count => "too many requests are in flight",
-    ShedReason::Bytes => "the memory limit for responses that clients have not read is reached",
+    ShedReason::Bytes => "the memory limit for requests in flight, or for responses that clients have not read, is reached",
     ShedReason::Behind => "requests are arriving faster than the node can process them",
 })]
 pub struct Rejected {
@@ -49,6 +57,11 @@ impl AdmissionGate {
 
     fn rejection(&self, full: ShedReason) -> Rejected {
         Rejected { full, pause_ms: self.pressure.pause_ms() }
+    }
+
+    /// Returns the error for a request that has waited for memory in vain, and counts it.
+    pub fn lack_of_memory(&self) -> Rejected {
+        self.rejection(self.pressure.count_lack_of_memory())
     }
 
     /// Checks early whether a request would be admitted, without admitting it.

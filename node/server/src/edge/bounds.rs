@@ -8,6 +8,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::backpressure::{Quota, Quotas, WorkKind};
 use crate::config::Config;
+use crate::edge::admission::KEYS_MAX_BYTES;
 use crate::edge::http::framing::HEAD_MAX_BYTES;
 use crate::edge::http::limits::HttpLimits;
 use crate::edge::http::open_connections::EVICTING_MAX;
@@ -120,8 +121,9 @@ pub fn pool(config: &Config) -> PoolLimits {
 
 /// The admission limits of one worker.
 pub fn quotas(config: &Config) -> Quotas {
-    // Client request bodies and responses have their own limits.
-    let clients = Quota { count: config.http.requests_max as usize, bytes: usize::MAX };
+    // These bytes are the state of requests on many keys. Bodies and responses have their own limits.
+    let bytes = config.http.bodies_max_bytes.bytes().max(KEYS_MAX_BYTES);
+    let clients = Quota { count: config.http.requests_max as usize, bytes };
     let peer = &config.peer;
     let peers = Quota { count: peer.requests_max as usize, bytes: peer.requests_max_bytes.bytes() };
     Quotas::new(clients, peers)

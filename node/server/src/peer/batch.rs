@@ -43,6 +43,7 @@ impl BatchItem {
             Operation::Handoff(bytes)
             | Operation::Accept(bytes)
             | Operation::Query(bytes)
+            | Operation::Describe(bytes)
             | Operation::Coordinate { request: bytes, .. }
             | Operation::CoordinateBy { request: bytes, .. } => bytes.len(),
             _ => 0,
@@ -114,6 +115,14 @@ pub enum Operation {
     },
     /// Coordinate a read with these encoded Redis commands, and return their results.
     Query(Bytes),
+    /// Like `Read`, but refuse a record above `max_bytes` with `TooLarge`, and with `skips_large` a
+    /// large collection with `UnknownBase`. From feature level 10.
+    ReadUpTo {
+        max_bytes: u32,
+        skips_large: bool,
+    },
+    /// Coordinate this encoded read, and return its outcome without the value. From feature level 10.
+    Describe(Bytes),
 }
 
 /// Identifies a coordinator's batch of atomic requests that holds or requests a key's lease.
@@ -172,6 +181,8 @@ impl Operation {
                 | Self::Watch { .. }
                 | Self::ReadChanges(_)
                 | Self::Query(_)
+                | Self::ReadUpTo { .. }
+                | Self::Describe(_)
         )
     }
 

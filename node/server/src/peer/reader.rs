@@ -17,6 +17,8 @@ use crate::suspension::{AgedReader, InputAge};
 
 /// Buffer capacity reserved before each read.
 const READ_BYTES: usize = 16 * 1024;
+/// The buffer is replaced after a larger frame, or every connection would keep its largest one.
+const RETAINED_MAX_BYTES: usize = 2 << 20;
 
 /// The reason that no frame could be read.
 #[derive(Debug, thiserror::Error)]
@@ -87,6 +89,9 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 
     fn take(&mut self, stats: &PeerStats) -> Result<Option<Frame>, FrameError> {
         let frame = frame::take(&mut self.buffer)?;
+        if frame.as_ref().is_some_and(|frame| frame.body.len() > RETAINED_MAX_BYTES) {
+            self.buffer = BytesMut::from(&self.buffer[..]);
+        }
         add(&stats.frames_in, usize::from(frame.is_some()));
         Ok(frame)
     }

@@ -44,8 +44,8 @@ pub enum Refusal {
     /// The record could not be read. Try another node.
     #[error("the read failed: {0}")]
     ReadFailed(String),
-    /// The reply does not fit in a frame. Retrying does not help.
-    #[error("the response of {bytes} bytes exceeds the frame size limit")]
+    /// The reply does not fit in a frame, or exceeds the limit that the request has set.
+    #[error("the response of {bytes} bytes exceeds the size limit")]
     TooLarge { bytes: u64 },
     /// Processing began, and the request may have been applied.
     #[error("the outcome is unknown: {0}")]

@@ -29,7 +29,9 @@ use crate::peer::{
     BatchItem, Delta, LeaseHolder, Operation, Refusal, Replies, Reply, RequestHead, Route,
 };
 use crate::replica::local::flatten_update;
-use crate::replica::{ClusterView, EntryGuard, FormedCluster, LocalError, ReplicaRole, transfer};
+use crate::replica::{
+    ClusterView, EntryGuard, FormedCluster, LocalError, LocalRecord, ReplicaRole, transfer,
+};
 
 type Write = Applied<Option<Outranked>>;
 /// The outcome of a write, or else the rest of it if it has to wait.
@@ -141,7 +143,10 @@ impl PeerService {
         keys(|operation| {
             matches!(
                 operation,
-                Operation::Read | Operation::ReadDigest(None) | Operation::ReadChanges(_)
+                Operation::Read
+                    | Operation::ReadUpTo { .. }
+                    | Operation::ReadDigest(None)
+                    | Operation::ReadChanges(_)
             )
         })
         .for_each(|key| replica.merkle().tree().prefetch(key.hash()));
@@ -201,6 +206,10 @@ impl<'a> BatchScope<'a> {
             Operation::Read => self.read(key, None)?,
             Operation::ReadChanges(known) => self.read(key, Some(known))?,
             Operation::Query(commands) => run(worker.serve_query(key, commands, deadline)),
+            Operation::ReadUpTo { max_bytes, skips_large } => {
+                self.read_up_to(key, max_bytes as usize, skips_large)?
+            }
+            Operation::Describe(request) => run(worker.serve_describe(request, deadline)),
             Operation::ReadFallback => run(async move {
                 let set = worker.hint_store.read(&key).await?;
                 Ok(Reply::Set(set.encode().into()))
@@ -302,6 +311,8 @@ impl<'a> BatchScope<'a> {
             | Operation::ReadDigest(_)
             | Operation::ReadChanges(_)
             | Operation::Query(_)
+            | Operation::ReadUpTo { .. }
+            | Operation::Describe(_)
             | Operation::Prepare(_)
             | Operation::PrepareChanges { .. }
             | Operation::AcquireAndRead { .. } => ReplicaRole::Read,
@@ -362,6 +373,33 @@ impl<'a> BatchScope<'a> {
                 let record = replica.load(&key).await?;
                 drop(scope);
                 replica.encode_reply(record, known.as_deref()).await.map(Reply::Set)
+            }),
+        }
+    }
+
+    fn read_up_to(
+        self: &Rc<Self>,
+        key: TableKey,
+        max_bytes: usize,
+        skips_large: bool,
+    ) -> Result<OperationState<'a>, Refusal> {
+        let (scope, replica) = (self.clone(), &self.handler.worker.replica);
+        let check = move |record: &LocalRecord| {
+            let whole = record.cached().filter(|_| !skips_large);
+            match whole.map_or(record.uncached_bytes(), |cached| cached.set().stored_bytes()) {
+                bytes if bytes > max_bytes => Err(Refusal::TooLarge { bytes: bytes as u64 }),
+                _ => Ok(record.cached().is_none()),
+            }
+        };
+        match replica.lookup_cached(&key).transpose()? {
+            Some(record) if check(&record)? => Ok(OperationState::Done(Reply::Set(
+                record.into_encoded().map_err(LocalError::from)?,
+            ))),
+            _ => start(async move {
+                let record = replica.load_up_to(&key, max_bytes).await?;
+                drop(scope);
+                check(&record)?;
+                replica.encode_reply(record, skips_large.then_some(&[])).await.map(Reply::Set)
             }),
         }
     }

@@ -79,7 +79,12 @@ fn serial(replica: &Arc<Replica>) -> SerialState {
         Arc::new(Threads::start(1).unwrap()),
         "".as_ref(),
     );
-    SerialState::new(Acceptor::open(replica.clone(), files).unwrap(), 1, Duration::from_secs(60))
+    SerialState::new(
+        Acceptor::open(replica.clone(), files).unwrap(),
+        1,
+        Duration::from_secs(60),
+        crate::coordinator::MemoryPools::new(0),
+    )
 }
 
 /// Node 1 at [`GENERATION`], unable to reach any peer.

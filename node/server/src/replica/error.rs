@@ -60,6 +60,9 @@ impl From<LocalError> for Refusal {
             LocalError::Write(WriteError::Overloaded) | LocalError::Read(ReadError::Overloaded) => {
                 Self::Overloaded { retry_after_ms: 100 }
             }
+            LocalError::Read(ReadError::OverLimit { bytes }) => {
+                Self::TooLarge { bytes: bytes as u64 }
+            }
             LocalError::InvalidPosition => Self::Malformed(error.to_string()),
             LocalError::HintStoreFull => Self::HintStoreFull,
             LocalError::OldGeneration { own, .. } => Self::OldGeneration { generation: own },

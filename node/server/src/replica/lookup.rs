@@ -11,7 +11,11 @@ use kvasir_storage::{ReadError, Stored, TableKey};
 use super::cached::CachedKey;
 use super::collections::LoadPermit;
 use super::error::LocalError;
+use super::held_memory::HeldMemory;
 use super::local::Replica;
+
+/// A record up to this size is read before memory is reserved for it, and dropped if there is none.
+pub const PROBE_BYTES: usize = 256 << 10;
 
 /// The result of a lookup. A record from before the bucket's last clear counts as absent.
 pub struct LocalRecord {
@@ -31,6 +35,8 @@ pub enum ReplicaSet {
 pub struct KeyState {
     pub set: SiblingSet,
     pub cached: Option<Arc<CachedKey>>,
+    /// What the read of the set has reserved.
+    pub memory: HeldMemory,
     _permit: Option<Arc<LoadPermit>>,
 }
 
@@ -42,6 +48,12 @@ impl LocalRecord {
     /// Returns the memory that loading the record takes, if it was only peeked at and is large.
     fn memory_needed(&self) -> Option<usize> {
         Collection::memory_needed(&self.stored.as_ref().filter(|one| one.decoded.is_none())?.bytes)
+    }
+
+    /// Returns the size of the record, or 0 if it is a collection in the cache.
+    #[inline]
+    pub fn uncached_bytes(&self) -> usize {
+        self.stored.as_ref().filter(|one| one.decoded.is_none()).map_or(0, |one| one.bytes.len())
     }
 
     /// Returns what replicas hash to compare their records, which is nothing for an absent key.
@@ -75,7 +87,8 @@ impl LocalRecord {
             None => KeyState::default(),
             Some(Stored { bytes, decoded: None }) => Record::decode_shared(&bytes)?.set.into(),
             Some(Stored { decoded: Some(cached), .. }) => {
-                KeyState { set: cached.set().clone(), cached: Some(cached), _permit: self.permit }
+                let (set, memory) = (cached.set().clone(), HeldMemory::default());
+                KeyState { set, cached: Some(cached), memory, _permit: self.permit }
             }
         })
     }
@@ -129,7 +142,7 @@ impl PartialEq for ReplicaSet {
 
 impl From<SiblingSet> for KeyState {
     fn from(set: SiblingSet) -> Self {
-        Self { set, cached: None, _permit: None }
+        Self { set, cached: None, memory: HeldMemory::default(), _permit: None }
     }
 }
 
@@ -177,17 +190,51 @@ impl Replica {
 
     /// Reads a record that the caller holds while it waits for peers. A load first waits for memory.
     pub async fn lookup(&self, key: &TableKey) -> Result<LocalRecord, LocalError> {
-        let peeked = self.local_record(key, self.store().peek(key).await)?;
+        self.lookup_up_to(key, usize::MAX).await
+    }
+
+    /// Like [`Self::lookup`], but fails with [`ReadError::OverLimit`] instead of reading more than
+    /// `max_bytes` from the disk.
+    pub async fn lookup_up_to(
+        &self,
+        key: &TableKey,
+        max_bytes: usize,
+    ) -> Result<LocalRecord, LocalError> {
+        let peeked = self.local_record(key, self.store().peek_up_to(key, max_bytes).await)?;
         let Some(bytes) = peeked.memory_needed() else { return Ok(peeked) };
         drop(peeked);
         let permit = Some(self.collections.admit_load(key, bytes).await);
         Ok(LocalRecord { permit, ..self.load(key).await? })
     }
 
-    /// Reads a record without waiting for memory. A peer's request must not, since the requests
-    /// that hold the memory may be waiting for that peer.
+    /// Returns about how large a record is, without loading a large one. It is 0 for a collection
+    /// in the cache, and after an error.
+    pub async fn size_of(&self, key: &TableKey) -> usize {
+        match self.local_record(key, self.store().peek_up_to(key, PROBE_BYTES).await) {
+            Ok(record) => record.uncached_bytes(),
+            Err(LocalError::Read(ReadError::OverLimit { bytes })) => bytes,
+            Err(_) => 0,
+        }
+    }
+
+    /// Reads a record, and waits only for the store's memory. A peer's request must not wait for
+    /// that of this node's requests, since those may be waiting for that peer.
     pub async fn load(&self, key: &TableKey) -> Result<LocalRecord, LocalError> {
         self.local_record(key, self.store().load(key).await)
+    }
+
+    /// Like [`Self::load`], with the limit of [`Self::lookup_up_to`].
+    pub async fn load_up_to(
+        &self,
+        key: &TableKey,
+        max_bytes: usize,
+    ) -> Result<LocalRecord, LocalError> {
+        let peeked = self.local_record(key, self.store().peek_up_to(key, max_bytes).await)?;
+        if peeked.memory_needed().is_none() {
+            return Ok(peeked);
+        }
+        drop(peeked);
+        self.load(key).await
     }
 
     /// Returns a key's siblings. Empty if nothing was stored since the bucket's last clear.

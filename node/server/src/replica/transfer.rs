@@ -25,7 +25,7 @@ pub async fn run_pass<T: Send + 'static>(
     bytes: usize,
     pass: impl FnOnce() -> T + Send + 'static,
 ) -> Result<T, LocalError> {
-    if bytes > INLINE_MAX_BYTES { Ok(store.compute(pass).await?) } else { Ok(pass()) }
+    if bytes > INLINE_MAX_BYTES { Ok(store.compute_on(bytes, pass).await?) } else { Ok(pass()) }
 }
 
 /// Converts the sibling set of a record from a scan. Uses the cache, but adds nothing to it.

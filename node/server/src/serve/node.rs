@@ -180,7 +180,8 @@ fn open_serial_state(
     random: u64,
 ) -> Result<Arc<coordinator::SerialState>, StartError> {
     let acceptor = Acceptor::open(replica.clone(), files.clone()).map_err(IdentityError::from)?;
-    Ok(Arc::new(coordinator::SerialState::new(acceptor, random, config.reclaim.min_age.0)))
+    let memory = coordinator::MemoryPools::new(config.http.answers_max_bytes.bytes());
+    Ok(Arc::new(coordinator::SerialState::new(acceptor, random, config.reclaim.min_age.0, memory)))
 }
 
 fn access(config: &AccessConfig) -> Result<Access, StartError> {

@@ -26,7 +26,7 @@ use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::coordinator::worker::queue::{BatchKind, Job, Outcome};
 use crate::coordinator::write;
-use crate::coordinator::write::commands::{build_index, give_up_at};
+use crate::coordinator::write::commands::build_index;
 use crate::diagnosis::waits::{self, Cause};
 use crate::planted::{Bug, is_planted};
 use crate::replica::{CachedKey, ReplicaSet};
@@ -118,6 +118,8 @@ pub(crate) struct RoundStart {
     pub prepare: Option<EarlyPrepare>,
     /// The ticket with which to ask for the lease again. `None` if the caller renews it.
     pub ticket: Option<u64>,
+    /// The size of the local record. It is reserved before the owners are asked for theirs.
+    pub record_bytes: usize,
 }
 
 /// Returns the outcome of each job, or the error that failed the whole batch.
@@ -135,7 +137,7 @@ pub(crate) async fn run(
 pub(crate) async fn decide<W: RoundWork>(
     worker: &Worker,
     plan: Rc<Plan>,
-    (work, RoundStart { prepare, ticket }): (W, RoundStart),
+    (work, RoundStart { prepare, ticket, record_bytes }): (W, RoundStart),
     (level, deadline): (Option<ConsistencyLevel>, Instant),
 ) -> Result<(W::Output, Acks), RequestError> {
     let options = commit_options(&plan, level, deadline)?;
@@ -143,14 +145,20 @@ pub(crate) async fn decide<W: RoundWork>(
         worker,
         work,
         options,
-        memory: worker.serial.round_memory.reservation(),
+        memory: worker.serial.memory.rounds.reservation(),
         ticket,
         regained: None,
         ballots: Vec::new(),
         outcomes: Vec::new(),
         is_receipt_lost: false,
     };
-    let result = match batch.run(plan.clone(), prepare).await {
+    let first = async {
+        if !batch.memory.try_grow(record_bytes) {
+            Box::pin(batch.memory.wait_for(record_bytes, deadline)).await?;
+        }
+        batch.run(plan.clone(), prepare).await
+    };
+    let result = match first.await {
         Err(error) if batch.work.persists() && !batch.ballots.is_empty() => {
             Box::pin(batch.persist(&plan, error)).await
         }
@@ -220,10 +228,8 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
             Metrics::increment(&worker.metrics.atomic_rounds);
             match self.attempt(&plan, ballot, early.take()).await {
                 Ok(AttemptOutcome::Done(output, acks)) => return Ok((output, acks)),
-                Ok(AttemptOutcome::NeedsMemory(bytes)) => {
-                    if !self.memory.wait_for(bytes, give_up_at(deadline)).await {
-                        return Err(plan.deadline_error(false));
-                    }
+                Ok(AttemptOutcome::NeedsMemory(bytes)) | Err(PhaseFailure::NeedsMemory(bytes)) => {
+                    self.memory.wait_to_repeat(bytes, deadline).await?;
                 }
                 Err(PhaseFailure::Stopped(Stop::Failed(error))) => return Err(error),
                 Err(PhaseFailure::Stopped(Stop::Replan(epoch))) => {
@@ -312,8 +318,8 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
             early.as_ref().map_or_else(|| plan.now_us(&worker.replica), |early| early.now_us);
         let params = round_params(worker, plan, now_us);
         let mut promised = match early {
-            Some(early) => early.finish(worker, plan, deadline).await?,
-            None => vote::prepare(worker, plan, ballot, deadline).await?,
+            Some(early) => early.finish(worker, plan, &mut self.memory, deadline).await?,
+            None => vote::prepare(worker, plan, (ballot, &mut self.memory), deadline).await?,
         };
         let cached = cached_version(worker, plan, &promised).await;
         build_index(worker, cached.as_ref(), &[]).await;

@@ -10,6 +10,7 @@ use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::redis::KeyCommand;
 use kvasir_core::redis::properties::Effect;
 use kvasir_core::ring::AtomicMode;
+use kvasir_storage::ReadError;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
@@ -20,16 +21,17 @@ use crate::coordinator::read::quorum_read::KnownDigest;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{KeyOutcome, KeyRequest};
 use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::memory::give_up_at;
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::{
     BatchKind, Finished, Job, Outcome, QueueAction, QueueId, Turn, Waiter,
 };
-use crate::coordinator::write::commands::{build_index, give_up_at};
+use crate::coordinator::write::commands::build_index;
 use crate::coordinator::write::update;
 use crate::diagnosis::waits::{self, Cause};
 use crate::planted::{Bug, is_planted};
-use crate::replica::LocalRecord;
+use crate::replica::{LocalError, LocalRecord, PROBE_BYTES};
 
 /// How long past its deadline a request waits for its batch, which can report a more precise error.
 const GRACE: Duration = Duration::from_millis(10);
@@ -218,8 +220,8 @@ impl QueueDrainer {
                     continue;
                 }
             };
-            let (_loaded, was_cold) = load(worker, &plan, batch.1).await;
-            let is_first = is_first && !was_cold;
+            let loaded = load(worker, &plan, batch.1).await;
+            let is_first = is_first && !loaded.is_costly;
             // Later batches mean a busy key, where more requests would arrive and void the read.
             let queued = if is_first { queues.waiting(id) } else { 0 };
             let is_atomic = id.1 == BatchKind::Atomic;
@@ -251,7 +253,11 @@ impl QueueDrainer {
                 (Err(error), _) => Err(error.clone()),
                 (_, None) => Ok(Vec::new()),
                 (Ok((BatchKind::Atomic, lease)), Some(deadline)) => {
-                    let start = RoundStart { prepare: early.prepare, ticket: Some(batch.0) };
+                    let start = RoundStart {
+                        prepare: early.prepare,
+                        ticket: Some(batch.0),
+                        record_bytes: loaded.record_bytes,
+                    };
                     let round = paxos::run(worker, plan.clone(), (&jobs, start), deadline);
                     lease::hold(worker, &plan, lease.as_ref(), Box::pin(round)).await
                 }
@@ -311,25 +317,46 @@ async fn merge(
         .collect())
 }
 
-/// Loads and indexes a large collection, which could take longer than a lease lasts. Returns whether
-/// it had to. Its grantor may then need as long for an early read, and would count as silent.
-async fn load(worker: &Worker, plan: &Plan, deadline: Instant) -> (Option<LocalRecord>, bool) {
-    let cached = if plan.may_be_large() && plan.owns() {
-        worker.replica.lookup_cached(&plan.key)
-    } else {
-        return (None, false);
-    };
+/// What a batch has found in the local replica before it asks for the lease.
+#[derive(Default)]
+struct Loaded {
+    _collection: Option<LocalRecord>,
+    /// The size of a record that is not a collection in the cache.
+    record_bytes: usize,
+    /// Whether the lease must come without an early read. After a load, its grantor may need as long
+    /// for that, and would count as silent. A large record needs memory first.
+    is_costly: bool,
+}
+
+/// Loads and indexes a large collection, which could take longer than a lease lasts. Errors are left
+/// to the batch's own read.
+async fn load(worker: &Worker, plan: &Plan, deadline: Instant) -> Loaded {
+    if !plan.owns() {
+        return Loaded::default();
+    }
+    let cached = worker.replica.lookup_cached(&plan.key);
     let was_cached = cached.is_some();
-    // Errors are left to the batch's own read.
     let found = match cached {
         None => {
-            let lookup = timeout_at(give_up_at(deadline), worker.replica.lookup(&plan.key));
+            let lookup = timeout_at(give_up_at(deadline), lookup_on_disk(worker, plan));
             Box::pin(waits::on(Cause::Disk, lookup)).await.ok()
         }
         found => found,
     };
-    let record = found.and_then(Result::ok).filter(|record| record.cached().is_some());
-    build_index(worker, record.as_ref().and_then(LocalRecord::cached), &[]).await;
-    let was_cold = record.is_some() && !was_cached;
-    (record, was_cold)
+    let (collection, record_bytes) = match found {
+        Some(Ok(record)) if record.cached().is_some() => (Some(record), 0),
+        Some(Ok(record)) => (None, record.uncached_bytes()),
+        Some(Err(LocalError::Read(ReadError::OverLimit { bytes }))) => (None, bytes),
+        _ => (None, 0),
+    };
+    build_index(worker, collection.as_ref().and_then(LocalRecord::cached), &[]).await;
+    let is_costly = (collection.is_some() && !was_cached)
+        || worker.serial.memory.rounds.needs_reservation(record_bytes);
+    Loaded { _collection: collection, record_bytes, is_costly }
+}
+
+/// Only its content tells a large collection from a large string.
+async fn lookup_on_disk(worker: &Worker, plan: &Plan) -> Result<LocalRecord, LocalError> {
+    let max_bytes = if plan.may_be_large() { usize::MAX } else { PROBE_BYTES };
+    worker.replica.lookup_up_to(&plan.key, max_bytes).await
 }

@@ -15,6 +15,7 @@ use crate::coordinator::messages::outbox::{Envelope, Message};
 use crate::coordinator::quorum::{Event, Quorum, Stop};
 use crate::coordinator::request::Durability;
 use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::memory::Reservation;
 use crate::coordinator::worker::placement::Nodes;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::diagnosis::waits::{self, Cause};
@@ -34,6 +35,8 @@ enum Vote {
 pub(crate) enum PhaseFailure {
     /// An owner has promised a higher ballot.
     Preempted,
+    /// A promised record takes this many bytes, which must be reserved first.
+    NeedsMemory(usize),
     Stopped(Stop),
 }
 
@@ -56,7 +59,7 @@ pub(crate) struct Votes {
 pub(crate) async fn prepare(
     worker: &Worker,
     plan: &Rc<Plan>,
-    ballot: Ballot,
+    (ballot, memory): (Ballot, &mut Reservation<'_>),
     deadline: Instant,
 ) -> Result<Votes, PhaseFailure> {
     let (tally, vote) =
@@ -64,7 +67,7 @@ pub(crate) async fn prepare(
     let quorum = Quorum::broadcast(&worker.views, plan, tally, &options(deadline), Instant::now());
     let inbox = Inbox::new(deadline);
     plan.readers().for_each(|owner| vote.send(worker, plan, owner.node, &inbox));
-    collect(worker, plan, (&vote, quorum), inbox).await
+    collect(worker, plan, (&vote, quorum), inbox, Some(memory)).await
 }
 
 /// A prepare phase that began before the lease was granted (`early_read`).
@@ -99,6 +102,7 @@ impl EarlyPrepare {
         self,
         worker: &Worker,
         plan: &Rc<Plan>,
+        memory: &mut Reservation<'_>,
         deadline: Instant,
     ) -> Result<Votes, PhaseFailure> {
         let mut owners = Nodes::from_iter(plan.readers().map(|owner| owner.node));
@@ -111,9 +115,14 @@ impl EarlyPrepare {
             let request = (plan.clone(), self.grantor, Some(self.ballot));
             worker.receive_record(request, reply, inbox.responder(), |_, set| set);
         }
-        let votes =
-            collect(worker, plan, (&Vote::prepare(worker, plan, self.ballot), quorum), inbox)
-                .await?;
+        let votes = collect(
+            worker,
+            plan,
+            (&Vote::prepare(worker, plan, self.ballot), quorum),
+            inbox,
+            Some(memory),
+        )
+        .await?;
         Ok(Votes { inbox: self.third, ..votes })
     }
 }
@@ -133,7 +142,7 @@ pub(crate) async fn accept(
     let quorum = Quorum::select(&worker.views, plan, tally, &options(deadline), candidates);
     let inbox = Inbox::new(deadline);
     inbox.responder().alert();
-    collect(worker, plan, (&Vote::Accept(proposal), quorum), inbox).await.map(drop)
+    collect(worker, plan, (&Vote::Accept(proposal), quorum), inbox, None).await.map(drop)
 }
 
 fn options(deadline: Instant) -> QuorumOptions {
@@ -150,11 +159,17 @@ async fn collect(
     plan: &Rc<Plan>,
     (vote, mut quorum): (&Vote, Quorum<'_>),
     inbox: Inbox<ReplicaSet>,
+    mut memory: Option<&mut Reservation<'_>>,
 ) -> Result<Votes, PhaseFailure> {
     let mut sets = Vec::new();
     while !quorum.is_reached() {
         match quorum.next(&inbox).await? {
             Event::Response(node, set) => {
+                if let (Some(memory), ReplicaSet::Encoded(record)) = (&mut memory, &set)
+                    && !memory.try_grow(record.len())
+                {
+                    return Err(PhaseFailure::NeedsMemory(record.len()));
+                }
                 quorum.tally.ack(node)?;
                 sets.push(set);
             }

@@ -23,6 +23,7 @@ use kvasir_core::version::{Group, Shape};
 use tokio::time::Instant;
 
 use super::conflict_mode;
+use super::memory::PageMemory;
 use super::scan::{CHUNK_BYTES, Scanner};
 use crate::coordinator::request::ListRequest;
 use crate::coordinator::request::error::RequestError;
@@ -168,7 +169,9 @@ impl ModeCheck<'_> {
         // Owners that have just returned can be a majority, and still lack the sloppy writes.
         let has_all = owners == plan.owners.len();
         let level = if has_all { ConsistencyLevel::All } else { ConsistencyLevel::Quorum };
-        let scanner = Scanner { worker, request, level, sloppy: false, chunk_bytes: CHUNK_BYTES };
+        let memory = &PageMemory::new(&worker.serial.memory.pages);
+        let scanner =
+            Scanner { worker, request, level, sloppy: false, chunk_bytes: CHUNK_BYTES, memory };
         let (plan, chunk) = scanner.scan_chunk(plan, from, PAGE_KEYS).await?;
         Ok((plan.route.partition, (chunk.keys, chunk.next)))
     }

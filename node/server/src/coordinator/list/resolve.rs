@@ -3,7 +3,7 @@
 use kvasir_core::list::{MergedKey, SentRecord, name};
 use kvasir_core::version::SiblingSet;
 
-use super::scan::Scanner;
+use super::scan::{CHUNK_BYTES, Scanner};
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{GetRequest, Responders};
 use crate::coordinator::route;
@@ -68,6 +68,9 @@ impl Scanner<'_> {
         let outcome = route::get(self.worker, request).await?;
         outcome.responders.confirm_absence(self.request.sloppy, outcome.replicas)?;
         let (set, values) = (outcome.set, self.request.values);
+        if values && outcome.memory.bytes() > CHUNK_BYTES as usize {
+            self.memory.add(set.stored_bytes())?;
+        }
         let bytes = if set.is_large() { set.stored_bytes() } else { 0 };
         let describe = move || match set.outline() {
             Some(outline) => (outline, values.then(|| set.rendered(now_ms))),

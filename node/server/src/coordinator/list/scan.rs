@@ -15,6 +15,7 @@ use kvasir_core::ring::Partition;
 use kvasir_core::version::CodecError;
 use tokio::time::Instant;
 
+use super::memory::PageMemory;
 use crate::coordinator::request::error::RequestError;
 
 use crate::coordinator::messages::inbox::Inbox;
@@ -41,6 +42,7 @@ pub(crate) struct Scanner<'a> {
     pub sloppy: bool,
     /// At most [`CHUNK_BYTES`].
     pub chunk_bytes: u32,
+    pub memory: &'a PageMemory<'a>,
 }
 
 /// The merged pages of one partition's replicas.
@@ -60,6 +62,8 @@ pub(crate) struct ScanChunk {
 pub(super) struct ReplicaPage {
     pub page: ListingPage,
     sets: Vec<(ListPosition, SentRecord)>,
+    /// The size of the records that exceed a chunk.
+    large_bytes: usize,
 }
 
 impl Scanner<'_> {
@@ -129,6 +133,7 @@ impl Scanner<'_> {
                     });
                 }
                 Event::Response(node, page) => {
+                    self.memory.add(page.large_bytes).map_err(Stop::Failed)?;
                     quorum.tally.ack(node)?;
                     pages.push(page);
                 }
@@ -181,12 +186,18 @@ impl Worker {
         let locate = |(key, record): (Bytes, Bytes)| {
             Some((ListPosition { hash: plan.resolve_list_name(&key)?.2, key }, record))
         };
-        let is_large = rows.iter().any(|(_, record)| record.len() > CHUNK_BYTES as usize);
+        let sizes = rows.iter().map(|(_, record)| record.len());
+        let large_bytes = sizes.filter(|bytes| *bytes > CHUNK_BYTES as usize).sum();
         let rows = Option::from_iter(rows.into_iter().map(locate));
         let rows = rows.ok_or_else(|| failed("the page has an invalid key".to_string()))?;
-        let decode = move || decode_page(rows, next, values);
-        let replica_page = match is_large {
-            true => self.replica.store().compute(decode).await.map_err(LocalError::from)?,
+        let decode = move || decode_page(rows, next, values, large_bytes);
+        let replica_page = match large_bytes > 0 {
+            true => self
+                .replica
+                .store()
+                .compute_on(large_bytes, decode)
+                .await
+                .map_err(LocalError::from)?,
             false => decode(),
         };
         let replica_page =
@@ -241,6 +252,7 @@ fn decode_page(
     records: Vec<(ListPosition, Bytes)>,
     next: Option<ListPosition>,
     values: bool,
+    large_bytes: usize,
 ) -> Result<ReplicaPage, CodecError> {
     let (mut rows, mut sets) = (Vec::with_capacity(records.len()), Vec::new());
     for (position, bytes) in records {
@@ -248,5 +260,5 @@ fn decode_page(
         sets.extend(record.map(|record| (row.position.clone(), record)));
         rows.push(row);
     }
-    Ok(ReplicaPage { page: ListingPage { rows, next }, sets })
+    Ok(ReplicaPage { page: ListingPage { rows, next }, sets, large_bytes })
 }

@@ -58,6 +58,11 @@ pub(crate) enum Fetch {
     Record(Option<Vec<Digest>>),
     /// A large collection is refused with `UnknownBase`.
     RecordIfSmall,
+    /// See [`Operation::ReadUpTo`].
+    RecordUpTo {
+        max_bytes: u32,
+        skips_large: bool,
+    },
     Digest(Option<DigestOffer>),
     Fallback,
 }
@@ -69,6 +74,9 @@ impl Message for Fetch {
         match self {
             Self::Record(known) => record_request(None, known.clone()),
             Self::RecordIfSmall => Operation::ReadChanges(Vec::new()),
+            &Self::RecordUpTo { max_bytes, skips_large } => {
+                Operation::ReadUpTo { max_bytes, skips_large }
+            }
             Self::Digest(offer) => Operation::ReadDigest(*offer),
             Self::Fallback => Operation::ReadFallback,
         }
@@ -85,7 +93,9 @@ impl Message for Fetch {
             (Ok(Reply::Digest(digest)), Self::Digest(_)) => {
                 responder.respond(node, Ok(ReplicaVersion::from_digest(digest)))
             }
-            (Err(refusal), Self::RecordIfSmall) => responder.respond(node, Err(refusal)),
+            (Err(refusal), Self::RecordIfSmall | Self::RecordUpTo { .. }) => {
+                responder.respond(node, Err(refusal))
+            }
             (reply, _) => {
                 worker.receive_record((plan, node, None), reply, responder, ReplicaVersion::new)
             }
@@ -121,10 +131,12 @@ impl Message for Fetch {
 }
 
 impl Worker {
-    /// Reads the local replica. If that needs the disk, the result goes to the responder instead.
+    /// Reads the local replica. If that needs the disk, the result goes to the responder instead,
+    /// and a record above `max_bytes` is refused with `TooLarge`.
     pub(crate) fn fetch_local(
         &self,
         plan: &Rc<Plan>,
+        max_bytes: usize,
         responder: impl FnOnce() -> Responder<ReplicaVersion>,
     ) -> Option<Result<ReplicaVersion, Refusal>> {
         let leaf = self.replica.tree_leaf(&plan.key);
@@ -133,7 +145,11 @@ impl Worker {
         }
         let (worker, plan) = (self.clone(), plan.clone());
         responder().spawn(plan.view.me, async move {
-            worker.local_version(&plan, leaf, worker.replica.lookup(&plan.key).await)
+            worker.local_version(
+                &plan,
+                leaf,
+                worker.replica.lookup_up_to(&plan.key, max_bytes).await,
+            )
         });
         None
     }

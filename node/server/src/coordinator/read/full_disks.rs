@@ -52,7 +52,9 @@ pub(crate) async fn read_without_repair(
         for &node in &pending {
             match node == plan.view.me {
                 true => {
-                    if let Some(version) = worker.fetch_local(plan, || inbox.responder()) {
+                    if let Some(version) =
+                        worker.fetch_local(plan, usize::MAX, || inbox.responder())
+                    {
                         inbox.responder().respond(node, version);
                     }
                 }

@@ -4,11 +4,16 @@
 //! The keys are state machines in one array, with one inbox and one timer. A future and an inbox
 //! for each key would take three times the memory, which would be out of the CPU cache by the time
 //! the responses arrive.
+//!
+//! A key keeps a record only if it can reserve memory for it at once. Otherwise, and if a replica
+//! reports a record that is too large to fetch on trial, the attempt ends with the size to wait for.
 
+use std::cell::Cell;
 use std::hint::black_box;
 use std::rc::Rc;
 
 use kvasir_core::id::NodeId;
+use kvasir_core::limits::VALUE_DEFAULT_MAX_BYTES;
 use kvasir_core::quorum::ReadReplies;
 use tokio::time::Instant;
 
@@ -23,11 +28,18 @@ use crate::coordinator::worker::latency::SLOW;
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::peer::{DigestOffer, Refusal};
-use crate::replica::{KeyState, ReplicaSet};
+use crate::replica::{HeldMemory, KeyState, PROBE_BYTES, ReplicaSet};
 
 const CACHE_LINE: usize = 64;
 /// How many cache lines of a record to prefetch. The hardware prefetcher handles longer records.
 const PREFETCH_LINES: usize = 6;
+/// A peer sends a record up to this size before memory is reserved for it. It covers the largest
+/// value of the default configuration, which thus needs no second round trip.
+const FETCH_BYTES: usize = VALUE_DEFAULT_MAX_BYTES + (64 << 10);
+/// The same if the request needs no value. Up to here, that is cheaper than to ask an owner.
+const UNNEEDED_BYTES: usize = 16 << 10;
+/// About how much larger a collection is once it is decoded.
+const DECODED_FACTOR: usize = 8;
 
 pub(crate) struct ReadResult {
     /// Merged over the replicas that responded.
@@ -43,6 +55,8 @@ pub(crate) enum Unfinished {
     NeedsRepair(Box<read_repair::DivergentRead>),
     /// The key is a large collection, which [`Prior::skips_large`].
     Large,
+    /// The records take this many bytes, which must be reserved first.
+    NeedsMemory(usize),
     /// This replica's record does not decode.
     Corrupt(NodeId),
 }
@@ -63,6 +77,10 @@ pub(crate) struct Prior<'a> {
     pub corrupt: &'a [NodeId],
     /// Whether a node that is no owner leaves a large collection unread, instead of fetching it.
     pub skips_large: bool,
+    /// Whether the request for the plan at an index needs no value. `None` if all of them do.
+    pub needs_no_value: Option<&'a dyn Fn(usize) -> bool>,
+    /// The size that an earlier attempt has asked for, and its reservation, which this one takes.
+    pub reserved: Option<(usize, &'a Cell<HeldMemory>)>,
 }
 
 /// Calls `done` with each plan's index as soon as its key is done.
@@ -76,6 +94,7 @@ pub(crate) async fn attempt(
     let mut batch = None;
     for (index, plan) in plans.iter().enumerate() {
         if plan.reads_locally(options.level)
+            && prior.reserved.is_none()
             && let Some(state) = cached(worker, plan)
         {
             done(index, Ok(ReadResult { state, agreed: 1, responders: Responders::OWNER }));
@@ -90,11 +109,15 @@ pub(crate) async fn attempt(
     }
 }
 
-/// The local record, if it can be read without waiting for the disk.
+/// The local record, if it can be read without waiting for the disk or for memory.
 pub(crate) fn cached(worker: &Worker, plan: &Plan) -> Option<KeyState> {
     let record = worker.replica.lookup_cached(&plan.key)?.ok()?;
     worker.check_entry(plan).ok()?;
-    record.into_state().ok()
+    let mut memory = HeldMemory::default();
+    worker.serial.memory.reads.try_grow(&mut memory, record.uncached_bytes()).then_some(())?;
+    let mut state = record.into_state().ok()?;
+    state.memory = memory;
+    Some(state)
 }
 
 struct BatchContext<'a> {
@@ -119,6 +142,11 @@ struct KeyRead<'a> {
     quorum: Quorum<'a>,
     /// Decoded only at the end, which keeps a waiting read small.
     records: InlineVec<(NodeId, ReplicaSet)>,
+    /// Reserved for `records`, which take `bytes`.
+    memory: HeldMemory,
+    bytes: usize,
+    /// Set once a record did not fit `memory`.
+    lacks_memory: bool,
     replies: ReadReplies<[u8; 16]>,
     /// The replica whose record has been requested. Only one record is requested at a time.
     source: Option<NodeId>,
@@ -151,6 +179,7 @@ impl<'a> ReadBatch<'a> {
             Err(stop) => return done(index, Err(Unfinished::Stopped(stop))),
         };
         let (records, replies, source, offer, reads_disk) = Default::default();
+        let memory = self.shared.prior.reserved.map(|(_, held)| held.take()).unwrap_or_default();
         while self.keys.len() < index {
             self.keys.push(None);
         }
@@ -159,6 +188,9 @@ impl<'a> ReadBatch<'a> {
             plan,
             quorum,
             records,
+            memory,
+            bytes: 0,
+            lacks_memory: false,
             replies,
             source,
             offer,
@@ -201,6 +233,13 @@ impl<'a> ReadBatch<'a> {
                 Response::Done(Err(Refusal::UnknownBase { .. })) if self.keys[index].is_some() => {
                     self.end(index, done, Err(Unfinished::Large))
                 }
+                Response::Done(Err(Refusal::TooLarge { bytes }))
+                    if let Some(key) = &self.keys[index]
+                        && bytes as usize > self.shared.reserved_bytes() =>
+                {
+                    let bytes = key.bytes.saturating_add(bytes as usize);
+                    self.end(index, done, Err(Unfinished::NeedsMemory(bytes)))
+                }
                 _ => self.advance(index, done, |key, shared| key.receive(node, response, shared)),
             }
         }
@@ -224,6 +263,7 @@ impl<'a> ReadBatch<'a> {
     ) {
         let Some(key) = &mut self.keys[index] else { return };
         let outcome = match step(key, &self.shared).and_then(|()| key.send_requests(&self.shared)) {
+            Ok(()) if key.lacks_memory => Err(Unfinished::NeedsMemory(key.bytes)),
             Ok(()) if key.quorum.is_reached() => key.outcome(self.shared.worker),
             Ok(()) => {
                 let alarm = key.quorum.alarm;
@@ -250,10 +290,24 @@ impl<'a> ReadBatch<'a> {
 }
 
 impl<'a> BatchContext<'a> {
-    fn fetch(&self, plan: &Plan) -> Fetch {
-        match self.prior.skips_large && !plan.owns() && plan.may_be_large() {
-            true => Fetch::RecordIfSmall,
-            false => Fetch::Record(self.worker.known_versions(plan)),
+    fn reserved_bytes(&self) -> usize {
+        self.prior.reserved.map_or(0, |(bytes, _)| bytes)
+    }
+
+    fn fetch(&self, plan: &Plan, index: usize) -> Fetch {
+        let skips_large = self.prior.skips_large && plan.may_be_large();
+        if plan.owns() {
+            Fetch::Record(self.worker.known_versions(plan))
+        } else if plan.formed.ring.document().feature_level.has_10() {
+            let max_bytes = match self.prior.needs_no_value.is_some_and(|test| test(index)) {
+                true => UNNEEDED_BYTES,
+                false => FETCH_BYTES.max(self.reserved_bytes()),
+            };
+            Fetch::RecordUpTo { max_bytes: max_bytes.try_into().unwrap_or(u32::MAX), skips_large }
+        } else if skips_large {
+            Fetch::RecordIfSmall
+        } else {
+            Fetch::Record(None)
         }
     }
 
@@ -275,6 +329,16 @@ impl<'a> BatchContext<'a> {
     }
 }
 
+/// Returns the memory that a read needs for a record. An owner's collections share that of its cache.
+#[inline]
+fn memory_of(plan: &Plan, set: &ReplicaSet) -> usize {
+    match set {
+        ReplicaSet::Decoded(state) if state.set.is_large() && plan.owns() => 0,
+        ReplicaSet::Decoded(state) if state.set.is_large() => set.bytes() * DECODED_FACTOR,
+        _ => set.bytes(),
+    }
+}
+
 impl KeyRead<'_> {
     fn start(&mut self, shared: &BatchContext<'_>) -> Result<(), Stop> {
         let plan = self.plan;
@@ -291,7 +355,7 @@ impl KeyRead<'_> {
 
     fn send_requests(&mut self, shared: &BatchContext<'_>) -> Result<(), Stop> {
         while !self.quorum.is_reached()
-            && !self.reads_disk
+            && !(self.reads_disk || self.lacks_memory)
             && let Some(event) = self.quorum.next_target()?
         {
             self.handle(event, shared)?;
@@ -328,22 +392,23 @@ impl KeyRead<'_> {
             }
             Event::Request(node) if node == plan.view.me => {
                 self.source = Some(node);
-                match worker.fetch_local(plan, responder) {
+                match worker.fetch_local(plan, PROBE_BYTES.max(shared.reserved_bytes()), responder)
+                {
                     Some(version) => return self.receive(node, Response::Done(version), shared),
                     None => self.reads_disk = true,
                 }
             }
             Event::Request(node) if shared.prior.known.is_some_and(|known| known.node == node) => {
                 let digest = shared.prior.known.and_then(|known| known.digest);
-                self.record_response(node, ReplicaVersion::from_digest(digest))?;
+                self.record_response(worker, node, ReplicaVersion::from_digest(digest))?;
             }
             Event::Request(node) if self.source.is_none() && self.records.is_empty() => {
                 self.source = Some(node);
-                worker.send(plan, node, shared.fetch(plan), responder());
+                worker.send(plan, node, shared.fetch(plan, index), responder());
             }
             Event::Request(node) => worker.send(plan, node, Fetch::Digest(self.offer), responder()),
             Event::RequestFallback(node) => worker.fetch_fallback(plan, node, responder()),
-            Event::Response(node, version) => self.record_response(node, version)?,
+            Event::Response(node, version) => self.record_response(worker, node, version)?,
             Event::Failed { node, .. } => _ = self.source.take_if(|source| *source == node),
             Event::Waiting => self.source = None,
         }
@@ -352,16 +417,24 @@ impl KeyRead<'_> {
             && let Some(node) = self.replies.next_to_fetch()
         {
             self.source = Some(node);
-            worker.send(plan, node, shared.fetch(plan), responder());
+            worker.send(plan, node, shared.fetch(plan, index), responder());
         }
         Ok(())
     }
 
-    fn record_response(&mut self, node: NodeId, version: ReplicaVersion) -> Result<(), Stop> {
+    fn record_response(
+        &mut self,
+        worker: &Worker,
+        node: NodeId,
+        version: ReplicaVersion,
+    ) -> Result<(), Stop> {
         self.source.take_if(|source| *source == node);
         self.offer = self.offer.or(version.offer());
         match version.set {
             Some(set) => {
+                self.bytes += memory_of(self.plan, &set);
+                self.lacks_memory =
+                    !worker.serial.memory.reads.try_grow(&mut self.memory, self.bytes);
                 self.replies.add_record(node, version.digest);
                 self.records.push((node, set));
             }
@@ -396,6 +469,7 @@ impl KeyRead<'_> {
         for other in states {
             state.merge_in(other?);
         }
+        state.memory = std::mem::take(&mut self.memory);
         if repair {
             let (records, replies) =
                 (std::mem::take(&mut self.records), std::mem::take(&mut self.replies));

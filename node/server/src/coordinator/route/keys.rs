@@ -129,7 +129,8 @@ impl ReadOnlyKeys {
         let finish = async |index: usize, plan: Rc<Plan>, outcome: Result<KeyState, Unfinished>| {
             let results = async {
                 let commands = &keys[index].1;
-                if let Err(Unfinished::Large) = outcome
+                if let Err(Unfinished::Large | Unfinished::NeedsMemory(_)) = outcome
+                    && (!plan.owns() || matches!(outcome, Err(Unfinished::Large)))
                     && let Some(results) = query::at_owner(worker, &plan, commands, options).await?
                 {
                     return Ok(results);
@@ -161,7 +162,10 @@ impl ReadOnlyKeys {
             }
             unfinished.borrow().push(finish(index, plan.clone(), outcome.map(|read| read.state)));
         };
-        let prior = quorum_read::Prior { skips_large: true, ..Default::default() };
+        let needs_no_value =
+            |position: usize| !keys[self.indexes[position]].1.iter().any(KeyCommand::returns_data);
+        let needs_no_value = Some(&needs_no_value as _);
+        let prior = quorum_read::Prior { skips_large: true, needs_no_value, ..Default::default() };
         let mut attempt =
             pin!(maybe_done(quorum_read::attempt(worker, &self.plans, options, prior, done)));
         poll_fn(|cx| {
@@ -192,7 +196,10 @@ async fn finish_read(
                 sloppy: Some(options.sloppy),
                 deadline,
             };
-            Ok(route::get(worker, get).await?.set.into())
+            let outcome = route::get(worker, get).await?;
+            let mut state = KeyState::from(outcome.set);
+            state.memory = outcome.memory;
+            Ok(state)
         }
         read => Ok(read?.state),
     }

@@ -1,5 +1,5 @@
-//! Reads of a large collection through a node that does not own it. That node would have to fetch
-//! and index the whole record, so it sends the commands to an owner, which has it cached.
+//! Reads of a large key through a node that does not own it. That node would have to fetch the whole
+//! record, and to index a collection, so it sends the commands to an owner instead.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -32,13 +32,14 @@ pub(super) fn options(plan: &Plan, needs_majority: bool, deadline: Instant) -> Q
     plan.read_options(level, sloppy, deadline)
 }
 
-struct KeyQuery(Bytes);
+/// An operation that an owner coordinates, with its size.
+struct KeyQuery(Operation, usize);
 
 impl Message for KeyQuery {
     type Response = Reply;
 
     fn operation(&self, _: Duration) -> Operation {
-        Operation::Query(self.0.clone())
+        self.0.clone()
     }
 
     fn complete(sent: Envelope<Self>, _: &Worker, node: NodeId, reply: Result<Reply, Refusal>) {
@@ -46,23 +47,43 @@ impl Message for KeyQuery {
     }
 
     fn bytes(&self) -> usize {
-        self.0.len()
+        self.1
     }
 
     fn record_latency(_: &Worker, _: NodeId, _: Duration) {}
 }
 
 /// Returns `None` if every owner fails. The caller then reads the record itself.
-///
-/// Asking a second owner may load the key there too, so that waits until the first is silent or
-/// has used a third of the time.
 pub(super) async fn at_owner(
     worker: &Worker,
     plan: &Rc<Plan>,
     commands: &[KeyCommand],
     options: &QuorumOptions,
 ) -> Result<Option<InlineVec<OpResult>>, RequestError> {
-    let (encoded, inbox) = (Bytes::from(encode(&commands)), Inbox::new(options.deadline));
+    let decode = |response: &[u8]| {
+        match postcard::from_bytes::<ForwardedResponse>(response).ok()?.into_outcome(commands) {
+            Ok(KeyOutcome::Update(results)) => Some(Ok(results)),
+            // Fetching the record would need the memory that the owner lacks, and more.
+            Err(error @ RequestError::Overloaded { .. }) => Some(Err(error)),
+            _ => None,
+        }
+    };
+    let query = (Operation::Query as fn(_) -> _, encode(&commands).into());
+    ask_owners(worker, plan, query, options, decode).await?.transpose()
+}
+
+/// Sends an operation to one owner after the other, until `decode` accepts a response.
+///
+/// Asking a second owner may load the key there too, so that waits until the first is silent or
+/// has used a third of the time.
+pub(super) async fn ask_owners<T>(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    (operation, encoded): (fn(Bytes) -> Operation, Bytes),
+    options: &QuorumOptions,
+    decode: impl Fn(&[u8]) -> Option<T>,
+) -> Result<Option<T>, RequestError> {
+    let inbox = Inbox::new(options.deadline);
     let mut owners = worker.latencies.coordinators(plan);
     owners.retain(|node| !(options.level.is_local() && plan.is_remote(*node)));
     let (mut owners, mut asked, mut next_at) = (owners.into_iter(), Vec::new(), Instant::now());
@@ -73,7 +94,12 @@ pub(super) async fn at_owner(
         if (are_silent || now >= next_at)
             && let Some(node) = owners.next()
         {
-            worker.send(plan, node, KeyQuery(encoded.clone()), inbox.responder());
+            worker.send(
+                plan,
+                node,
+                KeyQuery(operation(encoded.clone()), encoded.len()),
+                inbox.responder(),
+            );
             asked.push(node);
             next_at = now + hedge_delay;
         } else if asked.is_empty() {
@@ -86,10 +112,9 @@ pub(super) async fn at_owner(
         };
         asked.retain(|other| *other != node);
         if let Ok(Reply::Coordinated(response)) = reply
-            && let Ok(response) = postcard::from_bytes::<ForwardedResponse>(&response)
-            && let Ok(KeyOutcome::Update(results)) = response.into_outcome(commands)
+            && let Some(decoded) = decode(&response)
         {
-            return Ok(Some(results));
+            return Ok(Some(decoded));
         }
     }
     Err(RequestError::deadline_exceeded(&plan.read_tally(options.level)?, false))

@@ -457,6 +457,7 @@ fn decode_read(read: WireRead) -> Result<GetOutcome, RequestError> {
         responders: Responders::default(),
         replicas: read.replicas,
         now_ms: read.now_ms,
+        memory: Default::default(),
     })
 }
 

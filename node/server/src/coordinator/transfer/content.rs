@@ -65,18 +65,20 @@ impl KeyContent {
         [KeyOp::Delete, self.write.clone(), ttl].map(KeyCommand::from)
     }
 
+    /// Returns about how much memory the content takes.
+    pub fn bytes(&self) -> usize {
+        match &self.write {
+            KeyOp::Set(value, _) => value.len(),
+            write => KeyCommand::from(write.clone()).properties().arguments.collection_bytes(),
+        }
+    }
+
     /// Rejects content above the write limits, which merges or earlier, higher limits can produce.
     pub fn check_limits(&self, limits: KeyLimits) -> Result<(), TransferError> {
-        let (fits, error) = match &self.write {
-            KeyOp::Set(value, _) => {
-                (value.len() <= limits.value_max_bytes, CommandError::ValueTooLarge)
-            }
-            write => {
-                let bytes =
-                    KeyCommand::from(write.clone()).properties().arguments.collection_bytes();
-                (bytes <= limits.collection_max_bytes, CommandError::CollectionTooLarge)
-            }
+        let (max_bytes, error) = match &self.write {
+            KeyOp::Set(..) => (limits.value_max_bytes, CommandError::ValueTooLarge),
+            _ => (limits.collection_max_bytes, CommandError::CollectionTooLarge),
         };
-        fits.then_some(()).ok_or(TransferError::TooLarge(error))
+        (self.bytes() <= max_bytes).then_some(()).ok_or(TransferError::TooLarge(error))
     }
 }

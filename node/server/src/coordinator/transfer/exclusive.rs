@@ -16,7 +16,7 @@ use bytes::Bytes;
 use kvasir_core::redis::{KeyCommand, OpResult};
 use kvasir_core::version::SiblingSet;
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use crate::coordinator::atomic::lease::{self, Lease};
 use crate::coordinator::atomic::paxos::{self, RoundStart, RoundWork};
@@ -90,7 +90,7 @@ impl<'a> Exclusive<'a> {
         let update = UpdateRequest { bucket, key, commands, deadline };
         let request = KeyRequest::Update(update);
         let outcome = if self.turn.is_some() {
-            let (jobs, start) = ([Job::new(request).0], RoundStart::default());
+            let (jobs, start) = ([Job::new(request).0], self.round_start().await);
             let mut outcomes =
                 Box::pin(paxos::run(self.worker, plan, (&jobs, start), deadline)).await?;
             outcomes.pop().transpose()?
@@ -103,6 +103,16 @@ impl<'a> Exclusive<'a> {
         }
     }
 
+    async fn round_start(&self) -> RoundStart {
+        RoundStart { record_bytes: self.local_bytes().await, ..RoundStart::default() }
+    }
+
+    /// Returns the size of this node's record of the key, unless that is a collection in the cache.
+    pub async fn local_bytes(&self) -> usize {
+        let size = timeout(self.timeout, self.worker.replica.size_of(&self.plan.key));
+        if self.plan.owns() { Box::pin(size).await.unwrap_or(0) } else { 0 }
+    }
+
     /// Runs one round of Paxos.
     pub async fn decide<W: RoundWork>(
         &self,
@@ -112,7 +122,7 @@ impl<'a> Exclusive<'a> {
         if self.turn.is_none() {
             return Err(RequestError::NotServing { reason: "it has left the cluster".to_string() });
         }
-        let (start, deadline) = (RoundStart::default(), self.next_deadline()?);
+        let (start, deadline) = (self.round_start().await, self.next_deadline()?);
         let decided = paxos::decide(self.worker, plan, (work, start), (None, deadline));
         Ok(Box::pin(decided).await?.0)
     }

@@ -94,7 +94,7 @@ impl<'a> HeldKey<'a> {
         let [bucket, key] = [plan.key.bucket(), plan.key.key()].map(Bytes::copy_from_slice);
         let (job, _) =
             Job::new(KeyRequest::Update(UpdateRequest { bucket, key, commands, deadline }));
-        let memory = &mut worker.serial.round_memory.reservation();
+        let memory = &mut worker.serial.memory.rounds.reservation();
         loop {
             let clock = draft.script_clock(self.now_us);
             let mut runner = DraftRunner {
@@ -110,7 +110,9 @@ impl<'a> HeldKey<'a> {
                 Ok(KeyOutcome::Update(results)) => return Ok(results),
                 Ok(_) => return Err(RequestError::unexpected_reply(false)),
                 Err(AbortReason::Failed(error)) => return Err(error),
-                Err(AbortReason::NeedsMemory(bytes)) if memory.wait_for(bytes, deadline).await => {}
+                Err(AbortReason::NeedsMemory(bytes)) => {
+                    memory.wait_to_repeat(bytes, deadline).await?
+                }
                 Err(_) => return Err(plan.deadline_error(false)),
             }
         }

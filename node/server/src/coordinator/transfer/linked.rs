@@ -9,6 +9,7 @@ use std::pin::pin;
 
 use futures_util::TryStreamExt;
 use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
+use tokio::time::Instant;
 
 use super::content::Snapshot;
 use super::exclusive::Exclusive;
@@ -21,6 +22,7 @@ use crate::coordinator::request::transfer::{
     TransferRequest,
 };
 use crate::coordinator::worker::Worker;
+use crate::coordinator::worker::memory::{Reservation, no_memory};
 
 const KEYS_MAX: usize = 4_096;
 /// Limit on the keys in memory and the results.
@@ -39,12 +41,21 @@ pub(crate) async fn run(
     for name in names {
         locks.push(Exclusive::acquire(worker, name, request.timeout).await?);
     }
+    let (memory, mut needed) = (&mut worker.serial.memory.transfers.reservation(), 0);
+    for lock in &locks {
+        needed += lock.local_bytes().await;
+    }
     for _ in 0..ATTEMPTS_MAX {
-        let mut attempt = Attempt { worker, keys: BTreeMap::new(), bytes: 0, has_stored: false };
+        memory.wait_for(needed, Instant::now() + request.timeout).await?;
+        let (keys, lacks_memory) = Default::default();
+        let mut attempt =
+            Attempt { worker, keys, bytes: 0, memory, lacks_memory, has_stored: false };
         match attempt.run((names, &locks), &request.steps).await {
             Err(cause) if attempt.has_stored => {
                 return Err(TransferError::Unfinished(cause.into()));
             }
+            // With the whole pool, the next attempt cannot lack memory.
+            Err(_) if attempt.lacks_memory => needed = MEMORY_MAX_BYTES,
             // A lease was lost, or the database was flushed.
             Err(TransferError::Contended | TransferError::Request(RequestError::Moved { .. })) => {}
             done => return done,
@@ -69,14 +80,16 @@ fn too_large() -> TransferError {
     RequestError::BadValue { reason }.into()
 }
 
-struct Attempt<'a> {
+struct Attempt<'a, 'pool> {
     worker: &'a Worker,
     keys: BTreeMap<KeyName, HeldKey<'a>>,
     bytes: usize,
+    memory: &'a mut Reservation<'pool>,
+    lacks_memory: bool,
     has_stored: bool,
 }
 
-impl<'a> Attempt<'a> {
+impl<'a> Attempt<'a, '_> {
     async fn run(
         &mut self,
         (names, locks): (&[&KeyName], &'a [Exclusive<'a>]),
@@ -128,7 +141,12 @@ impl<'a> Attempt<'a> {
 
     fn reserve(&mut self, bytes: usize) -> Result<(), TransferError> {
         self.bytes += bytes;
-        if self.bytes > MEMORY_MAX_BYTES { Err(too_large()) } else { Ok(()) }
+        if self.bytes > MEMORY_MAX_BYTES {
+            return Err(too_large());
+        }
+        // Once a key is stored, the transaction cannot start over.
+        self.lacks_memory = !self.memory.try_grow(self.bytes) && !self.has_stored;
+        if self.lacks_memory { Err(no_memory().into()) } else { Ok(()) }
     }
 
     /// Runs the commands among `steps` key by key, and returns their results by position.

@@ -1,68 +1,201 @@
-//! Limits the memory of operations that need much more than their request took, such as a SETRANGE
-//! at a high offset. One pipeline can start such an operation on each of many keys.
+//! Limits the memory of operations that need much more than their request took, such as a read of a
+//! large value or a SETRANGE at a high offset. One pipeline can start one on each of many keys.
+//!
+//! No wait for memory can be part of a cycle:
+//!
+//! - An operation releases its share of a pool before it waits for that pool.
+//! - While it holds a share, it waits only for the pools that [`MemoryPools`] lists later.
+//! - A replica that serves a peer waits only for its store, which waits for no other node.
 
-use tokio::sync::{Semaphore, SemaphorePermit};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
+use crate::coordinator::request::error::RequestError;
 use crate::diagnosis::waits::{self, Cause};
+use crate::replica::HeldMemory;
 
-/// An operation may use this much without a reservation.
+/// The results of commands may use this much without a reservation.
 pub(crate) const UNRESERVED_BYTES: usize = 64 << 10;
+/// Lets two values of the largest size be in use at once.
+const POOL_MIN_BYTES: usize = 34 << 20;
 
-/// Memory that the workers of a node share. An operation that needs more than all of it runs alone.
-pub(crate) struct MemoryPool {
-    available: Semaphore,
-    total: u32,
+/// The pools that the workers of a node share.
+pub struct MemoryPools {
+    /// For the large values in the pages of listings, until they are sent.
+    pub(crate) pages: MemoryPool,
+    /// For the keys that renames and copies hold between their rounds.
+    pub(crate) transfers: MemoryPool,
+    /// For the records that reads hold.
+    pub(crate) reads: MemoryPool,
+    /// For the results of non-atomic commands.
+    pub(crate) results: MemoryPool,
+    /// For the values and results of atomic rounds.
+    pub(crate) rounds: MemoryPool,
 }
 
-/// One operation's share of the pool, released on drop.
+impl MemoryPools {
+    /// `answers_max_bytes` is the setting, which a memory limit has already lowered.
+    pub fn new(answers_max_bytes: usize) -> Self {
+        let bytes = answers_max_bytes.clamp(POOL_MIN_BYTES, 1 << 30);
+        Self {
+            pages: MemoryPool::new(bytes, UNRESERVED_BYTES),
+            transfers: MemoryPool::new(POOL_MIN_BYTES, UNRESERVED_BYTES),
+            reads: MemoryPool::new(bytes, 4 << 10),
+            results: MemoryPool::new(64 << 20, UNRESERVED_BYTES),
+            // This counts each value once, although a Paxos round holds about six copies.
+            rounds: MemoryPool::new((bytes / 2).min(32 << 20), 8 << 10),
+        }
+    }
+
+    /// Returns each pool with its name in the metrics.
+    pub fn all(&self) -> [(&'static str, &MemoryPool); 5] {
+        [
+            ("pages", &self.pages),
+            ("transfers", &self.transfers),
+            ("reads", &self.reads),
+            ("results", &self.results),
+            ("rounds", &self.rounds),
+        ]
+    }
+}
+
+/// An amount of memory. An operation that needs more than all of it runs alone.
+pub struct MemoryPool {
+    available: Arc<Semaphore>,
+    total: usize,
+    /// An operation may use this much without a reservation.
+    free_bytes: usize,
+    /// Operations that had to wait, and those among them whose time ran out.
+    pub waits: AtomicU64,
+    pub refusals: AtomicU64,
+}
+
+/// One operation's share of a pool, released on drop.
 pub(crate) struct Reservation<'a> {
     pool: &'a MemoryPool,
-    permit: Option<SemaphorePermit<'a>>,
+    held: HeldMemory,
 }
 
 impl MemoryPool {
-    pub fn new(bytes: u32) -> Self {
-        Self { available: Semaphore::new(bytes as usize), total: bytes }
+    fn new(total: usize, free_bytes: usize) -> Self {
+        let (available, (waits, refusals)) = (Semaphore::new(total).into(), Default::default());
+        Self { available, total, free_bytes, waits, refusals }
     }
 
-    pub fn reservation(&self) -> Reservation<'_> {
-        Reservation { pool: self, permit: None }
+    pub fn max_bytes(&self) -> usize {
+        self.total
+    }
+
+    pub fn reserved_bytes(&self) -> usize {
+        self.total - self.available.available_permits()
+    }
+
+    pub(crate) fn reservation(&self) -> Reservation<'_> {
+        Reservation { pool: self, held: HeldMemory::default() }
+    }
+
+    #[inline]
+    pub(crate) fn needs_reservation(&self, bytes: usize) -> bool {
+        bytes > self.free_bytes
     }
 
     /// Rounds up, so that a growing operation seldom has to reserve again.
-    fn permits(&self, bytes: usize) -> u32 {
-        match bytes <= UNRESERVED_BYTES {
-            true => 0,
-            false => bytes.next_power_of_two().min(self.total as usize) as u32,
+    fn permits(&self, bytes: usize) -> usize {
+        bytes
+            .min(self.total)
+            .next_multiple_of(bytes.min(self.total).next_power_of_two().div_ceil(8))
+            .min(self.total)
+    }
+
+    /// Grows `held` to `bytes`. Returns false if that would have to wait.
+    #[inline]
+    pub(crate) fn try_grow(&self, held: &mut HeldMemory, bytes: usize) -> bool {
+        !self.needs_reservation(bytes) || self.try_acquire(held, self.permits(bytes))
+    }
+
+    fn try_acquire(&self, held: &mut HeldMemory, permits: usize) -> bool {
+        let missing = permits.saturating_sub(held.bytes()) as u32;
+        let acquire = || self.available.clone().try_acquire_many_owned(missing);
+        missing == 0 || acquire().map(|more| held.add(more)).is_ok()
+    }
+
+    /// Waits until `held` has `bytes`, and releases it meanwhile. Gives up shortly before the
+    /// deadline, so that the client learns in time that its request was refused.
+    pub(crate) async fn wait_for(
+        &self,
+        held: &mut HeldMemory,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        if self.try_grow(held, bytes) {
+            return Ok(());
         }
+        *held = HeldMemory::default();
+        self.waits.fetch_add(1, Relaxed);
+        let acquire = self.available.clone().acquire_many_owned(self.permits(bytes) as u32);
+        let acquire = waits::on(Cause::Queue, timeout_at(give_up_at(deadline), acquire));
+        let Ok(Ok(permit)) = Box::pin(acquire).await else {
+            self.refusals.fetch_add(1, Relaxed);
+            return Err(no_memory());
+        };
+        held.add(permit);
+        Ok(())
     }
 }
 
 impl Reservation<'_> {
-    /// Grows the reservation to `bytes`. Returns false if that would have to wait.
+    /// See [`MemoryPool::try_grow`].
     pub fn try_grow(&mut self, bytes: usize) -> bool {
-        let reserved = self.permit.as_ref().map_or(0, |reserved| reserved.num_permits() as u32);
-        let missing = self.pool.permits(bytes).saturating_sub(reserved);
-        if missing == 0 {
-            return true;
-        }
-        let Ok(mut more) = self.pool.available.try_acquire_many(missing) else { return false };
-        self.permit.take().into_iter().for_each(|reserved| more.merge(reserved));
-        self.permit = Some(more);
-        true
+        self.pool.try_grow(&mut self.held, bytes)
     }
 
-    /// Waits until `bytes` are reserved, or returns false at the deadline. Releases the current
-    /// reservation first, which rules out a deadlock.
-    pub async fn wait_for(&mut self, bytes: usize, deadline: Instant) -> bool {
-        if self.try_grow(bytes) {
-            return true;
-        }
-        self.permit = None;
-        let acquire = self.pool.available.acquire_many(self.pool.permits(bytes));
-        let acquire = waits::on(Cause::Queue, timeout_at(deadline, acquire));
-        self.permit = Box::pin(acquire).await.ok().and_then(Result::ok);
-        self.permit.is_some()
+    /// See [`MemoryPool::wait_for`].
+    pub async fn wait_for(&mut self, bytes: usize, deadline: Instant) -> Result<(), RequestError> {
+        self.pool.wait_for(&mut self.held, bytes, deadline).await
+    }
+
+    /// Like [`Self::wait_for`], for work that starts over and may need still more. Doubling keeps
+    /// its attempts few.
+    pub async fn wait_to_repeat(
+        &mut self,
+        bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), RequestError> {
+        self.wait_for(bytes.max(2 * self.held.bytes()), deadline).await
+    }
+}
+
+/// The error of a request that got no memory, and has stored nothing.
+pub(crate) fn no_memory() -> RequestError {
+    RequestError::Overloaded { retry_after_ms: 100 }
+}
+
+/// Returns when to abandon a request, so that its client learns in time that nothing was stored.
+pub(crate) fn give_up_at(deadline: Instant) -> Instant {
+    deadline - deadline.saturating_duration_since(Instant::now()) / 10
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn memory_pool_runs_an_oversized_operation_alone_and_never_delays_a_small_one() {
+        let (pool, deadline) =
+            (MemoryPool::new(1_000, 10), Instant::now() + Duration::from_secs(1));
+        let (mut large, mut small, mut other) =
+            (pool.reservation(), pool.reservation(), pool.reservation());
+        assert!(large.try_grow(400) && large.try_grow(5_000));
+        assert_eq!(pool.reserved_bytes(), 1_000);
+        assert!(small.try_grow(10));
+        assert_eq!(other.wait_for(11, deadline).await, Err(no_memory()));
+        assert!(Instant::now() < deadline && pool.refusals.load(Relaxed) == 1);
+        let (waited, ()) = tokio::join!(other.wait_for(11, deadline), async { drop(large) });
+        assert_eq!((waited, pool.reserved_bytes()), (Ok(()), 12));
     }
 }

@@ -44,8 +44,12 @@ struct ReaderGuard<'a> {
 
 impl Drop for ReaderGuard<'_> {
     fn drop(&mut self) {
-        if Rc::strong_count(&self.readers) == 2 {
+        let others = Rc::strong_count(&self.readers) - 2;
+        if others == 0 {
             self.table.0.borrow_mut().remove(&self.id);
+        } else if others < RUNNING_MAX {
+            // No client is queued for the result, and running reads may be waiting for its memory.
+            self.readers.latest.take();
         }
     }
 }
@@ -72,6 +76,8 @@ impl SharedReads {
         if let Some((_, outcome)) = fresh {
             return Ok(outcome.process(get.deadline, GetOutcome::clone).await);
         }
+        // The clients behind this one have arrived later still, and cannot use it either.
+        latest.take();
         let number = begun.get() + 1;
         begun.set(number);
         let outcome = read().await?;
@@ -133,6 +139,7 @@ mod tests {
                 responders,
                 replicas: 3,
                 now_ms,
+                memory: Default::default(),
             })
         };
         let client = async |arrives_ms| {

@@ -17,7 +17,7 @@ use crate::coordinator::read::read;
 use crate::coordinator::request::InlineVec;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::worker::Worker;
-use crate::coordinator::worker::memory::{Reservation, UNRESERVED_BYTES};
+use crate::coordinator::worker::memory::{Reservation, UNRESERVED_BYTES, give_up_at};
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::peer::frame::BODY_MAX_BYTES;
 use crate::replica::{CachedKey, KeyState};
@@ -81,11 +81,6 @@ pub(crate) fn are_light_on(commands: &[KeyCommand], set: &SiblingSet, is_indexed
     };
     commands.len() <= LIGHT_ITEMS
         && unindexed + commands.len() + commands.iter().map(items).sum::<usize>() <= LIGHT_ITEMS
-}
-
-/// Returns when to abandon a request, so that its client learns in time that nothing was stored.
-pub(crate) fn give_up_at(deadline: Instant) -> Instant {
-    deadline - deadline.saturating_duration_since(Instant::now()) / 10
 }
 
 pub(crate) fn results_too_large() -> RequestError {
@@ -159,17 +154,13 @@ pub(crate) fn estimate_memory(commands: &[KeyCommand], state: &KeyState) -> usiz
 }
 
 /// Waits for a memory reservation for non-atomic commands.
-pub(crate) async fn reserve_memory<'a>(
-    worker: &'a Worker,
-    plan: &Plan,
+pub(crate) async fn reserve_memory(
+    worker: &Worker,
     bytes: usize,
     deadline: Instant,
-) -> Result<Reservation<'a>, RequestError> {
-    let mut memory = worker.serial.result_memory.reservation();
-    match memory.wait_for(bytes, give_up_at(deadline)).await {
-        true => Ok(memory),
-        false => Err(plan.deadline_error(false)),
-    }
+) -> Result<Reservation<'_>, RequestError> {
+    let mut memory = worker.serial.memory.results.reservation();
+    memory.wait_for(bytes, deadline).await.map(|()| memory)
 }
 
 /// Tracks the result size of non-atomic commands. These may come from several clients, so only the
@@ -243,13 +234,14 @@ impl<'a> ReadOnlyExecutor<'a> {
             state.set.stored_bytes() + entries(&state.set) * DECODED_ENTRY_BYTES,
         );
         // If too many records are waiting for memory, drop this one and read it again later.
-        // A cached one is kept: loading it again could wait for requests that wait for this memory.
+        // A large one is kept: reading it again could wait for requests that wait for this memory.
         let keep_record = needed <= UNRESERVED_BYTES
             || state.cached.is_some()
+            || state.memory.bytes() > 0
             || waiting_bytes.get() < WAITING_MAX_BYTES;
         let state = keep_record.then_some(state);
         waiting_bytes.update(|waiting| waiting + bytes);
-        let memory = reserve_memory(worker, plan, needed, options.deadline).await;
+        let memory = reserve_memory(worker, needed, options.deadline).await;
         waiting_bytes.update(|waiting| waiting - bytes);
         let _memory = memory?;
         let state = match state {

@@ -12,7 +12,7 @@ use crate::coordinator::request::{GetOutcome, PutOutcome, PutRequest};
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::plan::Plan;
 use crate::planted::{Bug, is_planted};
-use crate::replica::{WriteContent, WriteIntent};
+use crate::replica::{HeldMemory, WriteContent, WriteIntent};
 
 /// Returns the content to write: a plain value, or the elements of a JSON-encoded collection.
 pub(crate) fn writes(
@@ -58,6 +58,11 @@ pub(crate) async fn put(
 ) -> Result<PutOutcome, RequestError> {
     let options =
         &plan.write_options(request.w, request.sloppy, request.durability, request.deadline);
+    let mut memory = HeldMemory::default();
+    if request.return_set {
+        let bytes = request.value.len() + Box::pin(worker.replica.size_of(&plan.key)).await;
+        Box::pin(worker.serial.memory.reads.wait_for(&mut memory, bytes, request.deadline)).await?;
+    }
     let mut intent = WriteIntent {
         context: plan.context(request.token.as_deref())?,
         writes: writes(worker, plan, request)?,
@@ -83,6 +88,7 @@ pub(crate) async fn put(
         responders: Default::default(),
         replicas: plan.replicas(),
         now_ms: worker.replica.now_ms(),
+        memory,
     });
     Ok(PutOutcome {
         token: plan.token(&context, [local_write.dot]),

@@ -103,7 +103,7 @@ async fn apply_sliced(
     options: &QuorumOptions,
 ) -> Result<InlineVec<OpResult>, RequestError> {
     let _memory =
-        reserve_memory(worker, plan, estimate_memory(commands, &state), options.deadline).await?;
+        reserve_memory(worker, estimate_memory(commands, &state), options.deadline).await?;
     let now_ms = worker.replica.key_now_ms();
     let (expiry_ms, mut budget) =
         (default_expiry_ms(plan.settings.ttl, now_ms), ResultBudget::default());

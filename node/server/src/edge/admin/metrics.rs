@@ -12,6 +12,7 @@ mod buckets;
 mod clients;
 mod cluster;
 mod collections;
+mod memory;
 mod node;
 mod notifications;
 mod operations;
@@ -336,7 +337,8 @@ impl MetricsPage {
                 "Updates waiting for memory, the commit log or their key.",
                 stats.waiting_updates,
             ),
-            ("waiting_reads", "Lookups waiting for the disk.", stats.waiting_reads),
+            ("waiting_reads", "Lookups waiting for the disk or for memory.", stats.waiting_reads),
+            ("read_bytes", "Memory reserved by reads of large values.", stats.read_bytes),
             ("damaged_tables", "Corrupted SSTables not yet quarantined.", stats.damaged_tables),
             ("lost_ranges", "Key ranges that lost data to corruption.", stats.lost_ranges),
             ("scrub_tables_left", "SSTables left in this scrub round.", stats.scrub_tables_left),

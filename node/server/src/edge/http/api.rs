@@ -58,6 +58,7 @@ use crate::edge::access::{Access, AccessRequest, credentials};
 use crate::edge::admission::{AdmissionGate, BATCH_WEIGHT, SINGLE_WEIGHT};
 use crate::edge::buckets::Buckets;
 use crate::edge::budget::Budget;
+use crate::edge::http::batch::BatchMemory;
 use crate::edge::stats::{GaugeGuard, Operation};
 use crate::remote::RemoteClient;
 use crate::suspension::{Overdue, Suspensions};
@@ -70,6 +71,7 @@ pub struct Api {
     limits: HttpLimits,
     budget: Budget,
     lists: ListSlots,
+    batch_memory: BatchMemory,
     watchers: Watchers,
     stats: Arc<HttpStats>,
     gate: AdmissionGate,
@@ -93,7 +95,19 @@ impl Api {
         let budget = Budget::new(limits.bodies_max_bytes, stats.body_bytes.clone());
         let gate = AdmissionGate::new(pressure, limits.answers_max_bytes);
         let (lists, watchers) = (ListSlots::default(), Watchers::new(&limits));
-        Self { coordinator, buckets, access, limits, budget, lists, watchers, stats, gate }
+        let batch_memory = BatchMemory::new(gate.clone());
+        Self {
+            coordinator,
+            buckets,
+            access,
+            limits,
+            budget,
+            lists,
+            batch_memory,
+            watchers,
+            stats,
+            gate,
+        }
     }
 
     /// Returns the state that the worker's other ports share with this one.
@@ -364,6 +378,9 @@ impl Api {
             KeyAction::Get if request.query.wait.is_some() => {
                 Box::pin(self.watch(request, &head.headers, remote)).await
             }
+            KeyAction::Get if head.method == Method::HEAD => {
+                Box::pin(self.head(request, &head.headers)).await
+            }
             KeyAction::Get => self.get(request, &head.headers).await,
             KeyAction::Put => self.put(request, (&head.headers, body), remote).await,
             KeyAction::Delete => self.delete(request, &head.headers, remote).await,
@@ -491,8 +508,13 @@ impl Api {
             }
             self.check_restore_lock(&head.headers, bucket, remote).map(drop)
         };
-        let mut response =
-            batch::execute((&*self.coordinator, &*self.buckets), items, &options, authorize).await;
+        let mut response = batch::execute(
+            (&*self.coordinator, &*self.buckets),
+            (items, &self.batch_memory),
+            &options,
+            authorize,
+        )
+        .await;
         if let Some(Err(_)) = timely.get() {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }

@@ -5,6 +5,7 @@
 //! before any item runs, so a malformed or oversized batch has no effect. After that, items are
 //! independent: an invalid or failed item reports its error in its own result.
 
+mod memory;
 mod run;
 
 use std::fmt;
@@ -21,6 +22,7 @@ use serde::de::{Deserializer, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use tokio::time::Instant;
 
+pub use self::memory::BatchMemory;
 pub use self::run::execute;
 use super::headers;
 use super::limits::HttpLimits;

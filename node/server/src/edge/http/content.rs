@@ -31,6 +31,19 @@ pub fn json_text(text: impl Into<Bytes>) -> HttpResponse {
     response
 }
 
+/// Returns `bytes`, which keep `guard` alive until the connection has written or dropped them.
+pub fn guarded<B: AsRef<[u8]> + Send + 'static>(bytes: B, guard: impl Send + 'static) -> Bytes {
+    struct Guarded<B, G>(B, G);
+
+    impl<B: AsRef<[u8]>, G> AsRef<[u8]> for Guarded<B, G> {
+        fn as_ref(&self) -> &[u8] {
+            self.0.as_ref()
+        }
+    }
+
+    Bytes::from_owner(Guarded(bytes, guard))
+}
+
 pub enum ResponseBody {
     Buffered(Full<Bytes>),
     Streamed {

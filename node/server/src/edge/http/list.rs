@@ -21,10 +21,10 @@ use kvasir_admin_api::text::text_or_base64;
 use kvasir_core::merkle::{Subtree, step_pause_ms};
 use kvasir_core::version::Group;
 use serde::Serialize;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use super::content::{HttpResponse, ResponseBody};
+use super::content::{HttpResponse, ResponseBody, guarded};
 use super::get::set_etag;
 use super::headers::{REPLICAS, set_owners};
 use super::problem::{Code, Problem};
@@ -159,7 +159,7 @@ impl Listing {
         );
         let mut body = serde_json::to_vec(&page_json(&page, rest_ms)).unwrap_or_default();
         body.push(b'\n');
-        let mut response = Response::new(ResponseBody::from(body));
+        let mut response = Response::new(ResponseBody::from(guarded(body, page.memory.clone())));
         add_page_headers(response.headers_mut(), "application/json", &page);
         Ok(response)
     }
@@ -199,10 +199,11 @@ impl Listing {
             let mut page = Some(page);
             while let Some(current) = page.take() {
                 remaining = remaining.saturating_sub(current.keys.len() as u64);
-                if !send_chunk(&chunks, lines(&current), &mut sent).await {
+                let next = current.next.clone();
+                if !send_page(&chunks, current, &mut sent).await {
                     break;
                 }
-                let Some(next) = current.next.filter(|_| remaining > 0) else { break };
+                let Some(next) = next.filter(|_| remaining > 0) else { break };
                 let authorized = self.authorize.as_ref().map_or(Ok(()), |authorized| authorized());
                 let next_page = match authorized {
                     Ok(()) => self.fetch_page(Some(next), page_limit(remaining)).await,
@@ -213,7 +214,7 @@ impl Listing {
                     Err(problem) => {
                         stats.record_problem(problem.code());
                         let error_line = line(&ErrorLine { error: problem.body() });
-                        send_chunk(&chunks, error_line, &mut sent).await;
+                        send_chunk(&chunks, error_line.into(), &mut sent).await;
                         None
                     }
                 };
@@ -229,10 +230,24 @@ fn page_limit(remaining: u64) -> usize {
     remaining.min(STREAM_PAGE_KEYS as u64) as usize
 }
 
+/// Like [`send_chunk`]. A page with large values keeps their memory until it is written, and the next
+/// page may need that, so this waits as long. The connection's write timeout bounds the wait.
+async fn send_page(chunks: &mpsc::Sender<Bytes>, page: ListPage, sent: &mut u64) -> bool {
+    let (text, memory) = (lines(&page), page.memory.clone());
+    drop(page);
+    if memory.bytes() == 0 {
+        return send_chunk(chunks, text.into(), sent).await;
+    }
+    let (guard, written) = oneshot::channel::<()>();
+    let is_connected = send_chunk(chunks, guarded(text, (memory, guard)), sent).await;
+    _ = written.await;
+    is_connected
+}
+
 /// Sends a chunk to the client. Returns false if the client has disconnected.
-async fn send_chunk(chunks: &mpsc::Sender<Bytes>, chunk: Vec<u8>, sent: &mut u64) -> bool {
+async fn send_chunk(chunks: &mpsc::Sender<Bytes>, chunk: Bytes, sent: &mut u64) -> bool {
     *sent += chunk.len() as u64;
-    chunks.send(chunk.into()).await.is_ok()
+    chunks.send(chunk).await.is_ok()
 }
 
 fn add_page_headers(headers: &mut HeaderMap, content_type: &'static str, page: &ListPage) {
@@ -304,6 +319,7 @@ fn key<'a>(page: &ListPage, listed: &'a ListedKey) -> KeyJson<'a> {
             agreed: page.agreed,
             replicas: page.replicas,
             now_ms: page.now_ms,
+            memory: Default::default(),
         };
         outcome.view().groups.iter().map(value).collect()
     });

@@ -53,9 +53,13 @@ impl CommandReader {
         self.args_remaining.is_some()
     }
 
-    /// Returns the current command's declared size so far, or 0 if the command is being discarded.
+    /// Returns the memory of the current command as declared so far, or 0 if it is being discarded.
     pub fn declared_bytes(&self) -> usize {
-        if self.bytes > self.max_bytes { 0 } else { self.bytes }
+        if self.bytes > self.max_bytes {
+            0
+        } else {
+            (self.bytes + size_of_val(&self.arguments[..])).min(self.max_bytes)
+        }
     }
 
     /// Removes the next command from `input`, or returns `None` if it is incomplete. An oversized

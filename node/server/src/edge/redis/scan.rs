@@ -72,7 +72,8 @@ impl RedisPort {
 
     async fn list(&self, request: ListRequest) -> Result<ListPage, RedisReply> {
         let _permit = self.gate.enter(SINGLE_WEIGHT)?;
-        Ok(self.coordinator.list(request).await?)
+        // These pages have no values, and the caller keeps one while it asks for the next.
+        Ok(ListPage { memory: Default::default(), ..self.coordinator.list(request).await? })
     }
 
     /// SCAN: returns a page of keys and the next cursor.

@@ -100,6 +100,24 @@ fn new_node_forwards_relative_ttls_to_old_owners() {
 
 #[test]
 #[ignore = "builds an old version: tests/run upgrade"]
+fn new_node_reads_the_size_of_large_values_from_old_owners() {
+    run(async {
+        let mut cluster = old_cluster((4, 4)).await;
+        atomic::fill(&cluster).await;
+        switch(&mut cluster, 0, false).await;
+        wait_until_safe(&cluster).await;
+        for key in (0..30).map(|number| format!("large{number}")) {
+            send_command(&cluster, 1, &["SET", &key, &"v".repeat(50_000)]).await;
+            assert_eq!(send_command(&cluster, 0, &["STRLEN", &key]).await, Reply::Number(50_000));
+            let head = HttpRequest::new(Method::HEAD, format!("/v1/kv/redis-0/{key}"));
+            let head = cluster.request(0, head).await.expect("a response");
+            assert_eq!((head.status, head.header("content-length")), (200, Some("50000")));
+        }
+    });
+}
+
+#[test]
+#[ignore = "builds an old version: tests/run upgrade"]
 fn both_versions_read_the_results_that_the_other_returns() {
     // A node that is no owner forwards the whole transaction, including its reads.
     const COMMANDS: &str = "SET @ 1 GET,INCR @,INCRBYFLOAT @ 0.5,APPEND @ 1,SETNX @ 2,GETDEL @,\

@@ -56,6 +56,7 @@ pub fn collect(
     page.buckets(&usage, replica.cleared_records());
     page.coordination(&shared.coordination);
     page.atomic(&shared.coordination);
+    page.memory_pools(&shared.serial.memory);
     page.notifications(&shared.http_stats, &shared.redis_stats, &shared.coordination);
     page.store(&replica.store().stats());
     page.collections(replica.store().decoded_stats(), &replica.collections);

@@ -4,13 +4,15 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use hyper::HeaderMap;
+use hyper::StatusCode;
 use hyper::body::Body;
-use hyper::header::LAST_MODIFIED;
+use hyper::header::{CONTENT_LENGTH, LAST_MODIFIED};
 use kvasir_core::version::Ttl;
 
 use super::Api;
 use crate::coordinator::{
-    Conditions, ConflictMode, DeleteRequest, GetOutcome, PutRequest, WatchOutcome, WatchRequest,
+    Conditions, ConflictMode, DeleteRequest, GetOutcome, HeadOutcome, PutRequest, WatchOutcome,
+    WatchRequest,
 };
 use crate::edge::admission::SINGLE_WEIGHT;
 use crate::edge::http::conditions::check_by_read;
@@ -47,6 +49,27 @@ impl Api {
             self.read_response(&request, outcome, &options)
         };
         outcome.process(request.deadline, respond).await
+    }
+
+    /// Responds like [`Self::get`], without a body.
+    pub(super) async fn head(
+        &self,
+        request: KeyParams,
+        headers: &HeaderMap,
+    ) -> Result<HttpResponse, Problem> {
+        let options = request.read_options(headers)?;
+        let _permit = self.gate.enter(SINGLE_WEIGHT)?;
+        let outcome = self.coordinator.head(request.to_get_request()).await;
+        let HeadOutcome { read, omitted_bytes } =
+            outcome.map_err(|error| write::problem(&error, false))?;
+        let respond = |read: &GetOutcome| self.read_response(&request, read, &options);
+        let mut response = read.process(request.deadline, respond).await?;
+        if response.status() == StatusCode::OK {
+            let body = std::mem::take(response.body_mut());
+            let bytes = omitted_bytes.unwrap_or(body.size_hint().lower());
+            response.headers_mut().insert(CONTENT_LENGTH, bytes.into());
+        }
+        Ok(response)
     }
 
     fn read_response(

@@ -1,12 +1,11 @@
 //! Runs the items of a batch, and encodes their results.
 
-use std::cell::Cell;
-
 use futures_util::StreamExt;
 use hyper::Response;
 use hyper::header::{CONTENT_TYPE, ETAG, HeaderValue};
 use serde::Serialize;
 
+use super::memory::{BatchMemory, Collected};
 use super::{BatchFormat, BatchOptions, RawItem};
 use crate::coordinator::request::batch::run_concurrently;
 use crate::coordinator::{
@@ -56,24 +55,22 @@ enum ItemResult {
 /// Runs the items that `authorize` allows, and responds with the results in item order.
 pub async fn execute(
     (coordinator, buckets): (&dyn Coordinator, &dyn Buckets),
-    (format, items): (BatchFormat, Vec<RawItem<'_>>),
+    ((format, items), memory): ((BatchFormat, Vec<RawItem<'_>>), &BatchMemory),
     options: &BatchOptions,
     authorize: impl Fn(&KeyRequest) -> Result<(), Problem>,
 ) -> HttpResponse {
-    let (result_bytes, slice) = (Cell::new(0), TimeSlice::new());
-    let (result_bytes, authorize) = (&result_bytes, &authorize);
+    let (collected, slice) = (memory.begin(), TimeSlice::new());
+    let (collected, authorize) = (&collected, &authorize);
     let results = run_concurrently(items, |raw_item| {
         slice.run_part(async move {
             let result =
                 match raw_item.parse(options).and_then(|item| authorize(&item).map(|()| item)) {
                     Err(problem) => rejected(problem),
-                    Ok(item) => {
-                        let is_full = || result_bytes.get() > RESULTS_MAX_BYTES;
-                        run_item((coordinator, buckets), item, is_full).await
-                    }
+                    Ok(KeyRequest::Get(get)) => read(coordinator, get, collected).await,
+                    Ok(item) => run_write((coordinator, buckets), item).await,
                 };
             let text = json::to_vec(&result);
-            result_bytes.set(result_bytes.get() + text.len());
+            collected.add(text.len());
             text
         })
     });
@@ -82,7 +79,7 @@ pub async fn execute(
         BatchFormat::Lines => ("", "\n", "\n"),
     };
     let results: Vec<Vec<u8>> = slice.run(results.collect()).await;
-    let mut body = Vec::with_capacity(result_bytes.get() + results.len() * separator.len() + 3);
+    let mut body = Vec::with_capacity(collected.bytes() + results.len() * separator.len() + 3);
     for (number, text) in results.into_iter().enumerate() {
         body.extend_from_slice(if number > 0 { separator } else { open }.as_bytes());
         body.extend_from_slice(&text);
@@ -105,29 +102,44 @@ fn response_full() -> ItemResult {
     rejected(Problem::new(Code::BatchTooLarge, detail))
 }
 
-/// Runs one item. `is_full` returns whether earlier results have reached the response size limit.
-async fn run_item(
+/// Reads a key, and again after a wait if there was no memory for its values.
+async fn read(
+    coordinator: &dyn Coordinator,
+    get: GetRequest,
+    collected: &Collected<'_>,
+) -> ItemResult {
+    let is_full = || collected.bytes() > RESULTS_MAX_BYTES;
+    while !is_full() {
+        match coordinator.get(get.clone()).await {
+            // Concurrent reads may have filled the response meanwhile.
+            Ok(_) if is_full() => break,
+            Ok(outcome) if collected.has_room(outcome.set.siblings().summary().value_bytes) => {
+                return found(&outcome);
+            }
+            Ok(_) => {}
+            Err(error) => return failed(write::problem(&error, false)),
+        }
+        if let Err(refusal) = Box::pin(collected.wait_for_turn(get.deadline)).await {
+            return rejected(refusal.into());
+        }
+    }
+    response_full()
+}
+
+async fn run_write(
     (coordinator, buckets): (&dyn Coordinator, &dyn Buckets),
     mut item: KeyRequest,
-    is_full: impl Fn() -> bool,
 ) -> ItemResult {
-    let is_write = !matches!(item, KeyRequest::Get(_));
-    if !is_write && is_full() {
-        return response_full();
-    }
     if let Err(problem) = resolve_conditions(coordinator, buckets, &mut item).await {
         return failed(problem);
     }
     match item.run(coordinator).await {
-        // Concurrent reads may have filled the response meanwhile.
-        Ok(KeyOutcome::Get(_)) if is_full() => response_full(),
-        Ok(KeyOutcome::Get(outcome)) => found(&outcome),
         Ok(KeyOutcome::Put(outcome)) => stored(outcome.token, &outcome.acks, outcome.etag),
         Ok(KeyOutcome::Delete(outcome)) => stored(outcome.token, &outcome.acks, None),
-        Ok(KeyOutcome::Update(_)) => {
-            rejected(Problem::new(Code::Internal, "no item of a batch has steps"))
+        Ok(KeyOutcome::Get(_) | KeyOutcome::Update(_)) => {
+            rejected(Problem::new(Code::Internal, "a write of a batch is a put or a delete"))
         }
-        Err(error) => failed(write::problem(&error, is_write)),
+        Err(error) => failed(write::problem(&error, true)),
     }
 }
 

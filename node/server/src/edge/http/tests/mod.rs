@@ -107,7 +107,16 @@ impl MemoryCoordinator {
         let token = (!set.is_empty()).then(|| self.token(set.context()));
         let (conflict_mode, now_ms) = (self.conflict_mode.get(), self.now_ms.get());
         let responders = Responders { owners: 2, fallbacks: 0 };
-        GetOutcome { set, conflict_mode, token, agreed: 2, responders, replicas: 3, now_ms }
+        GetOutcome {
+            set,
+            conflict_mode,
+            token,
+            agreed: 2,
+            responders,
+            replicas: 3,
+            now_ms,
+            memory: Default::default(),
+        }
     }
 
     /// Merges one write and returns its causal context.
@@ -208,6 +217,7 @@ impl Coordinator for MemoryCoordinator {
             let end = from + request.limit;
             let (next, now_ms) = ((end < count).then(|| end.to_string()), self.now_ms.get());
             Ok(ListPage {
+                memory: Default::default(),
                 keys: keys.collect(),
                 has_multiple_buckets: request.bucket.is_empty(),
                 next,
