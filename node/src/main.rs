@@ -66,7 +66,11 @@ fn main() -> ExitCode {
                     moved_from: arguments.moved_from,
                     has_own_seeds: arguments.own_seeds,
                 };
-                let options = serve::Options { single_node: arguments.single_node, origin };
+                let options = serve::Options {
+                    single_node: arguments.single_node,
+                    origin,
+                    return_freed_memory: || mimalloc::collect(true),
+                };
                 serve::run(config, faults, options)
             }
             Err(failure) => cli::finish(Err(failure)),

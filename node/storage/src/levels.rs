@@ -243,16 +243,20 @@ impl Drop for FileGuard {
     }
 }
 
+/// Advances only when the next item is needed, or each run would hold two blocks of up to 16 MiB.
 struct CursorRun<C> {
     cursor: C,
-    failed: Option<TableError>,
+    is_started: bool,
 }
 
 impl<C: Cursor> Iterator for CursorRun<C> {
     type Item = Result<Item, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(error) = self.failed.take() {
+        if std::mem::replace(&mut self.is_started, true)
+            && self.cursor.valid()
+            && let Err(error) = self.cursor.advance()
+        {
             return Some(Err(error.into()));
         }
         if !self.cursor.valid() {
@@ -260,13 +264,12 @@ impl<C: Cursor> Iterator for CursorRun<C> {
         }
         let key = self.cursor.shared_key();
         let version = Version::from_table_entry(self.cursor.seq(), self.cursor.value());
-        self.failed = self.cursor.advance().err();
         Some(Ok((key, version)))
     }
 }
 
 fn run(cursor: impl Cursor + Send + 'static) -> Run {
-    Box::new(CursorRun { cursor, failed: None })
+    Box::new(CursorRun { cursor, is_started: false })
 }
 
 impl Levels {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use hyper::Method;
 use kvasir::planted::Planted;
+use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::http::HttpRequest;
 use kvasir_tests::sim::run;
 use serde_json::{Value, json};
@@ -95,5 +96,42 @@ fn batches_beyond_the_response_budget_take_turns() {
             let statuses = results.as_array().expect("results").iter().map(|one| &one["status"]);
             assert_eq!(Vec::from_iter(statuses), [200; 30]);
         }
+    });
+}
+
+/// Writes large values while a node is down, and checks that it gets them without a read.
+async fn check_catch_up(settings: &[&str]) -> Database {
+    let (keys, bytes) = (20, 2_200_000);
+    let mut database = Database::new(1, (3, 3), settings, Planted::default()).await;
+    database.crash(2, Crash::Process).await;
+    sleep_secs(15).await;
+    fill(&database, keys, bytes).await;
+    database.start(2);
+    sleep_secs(60).await;
+    for key in 0..keys {
+        let path = format!("/v1/kv/redis-0/k{key}?r=one");
+        assert_eq!(database.http(2, Method::GET, &path, "").await.body.len(), bytes, "k{key}");
+    }
+    database
+}
+
+#[test]
+#[ignore = "takes long: tests/run slow"]
+fn hints_for_large_values_are_delivered_one_at_a_time() {
+    run(async {
+        let database = &check_catch_up(&["repair.enabled=false", "handoff.rate=64MiB"]).await;
+        // Sent at once, they would overfill the queue to the owner, or its quota for hints.
+        for metric in ["kvasir_peer_queue_full_total", "kvasir_peer_overloaded_total"] {
+            assert_eq!(total(database, metric).await, 0.0, "{metric}");
+        }
+    });
+}
+
+#[test]
+#[ignore = "takes long: tests/run slow"]
+fn anti_entropy_repairs_large_values() {
+    run(async {
+        let database = &check_catch_up(&["handoff.hints_max_age=1s", "repair.interval=5s"]).await;
+        assert!(total(database, "kvasir_repair_keys_total").await > 0.0);
     });
 }

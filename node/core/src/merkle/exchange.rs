@@ -442,6 +442,11 @@ impl Exchange {
         self.outbox.extend(records);
     }
 
+    /// Takes back the keys that a read step had no room for. A later one asks for them again.
+    pub fn defer_reads(&mut self, sort_keys: &[Bytes]) {
+        self.wanted.extend(sort_keys.iter().cloned());
+    }
+
     fn store(&mut self) -> ExchangeStep {
         let (mut sort_keys, mut sets, mut bytes) = (Vec::new(), Vec::new(), 0);
         while let Some((_, record)) = self.outbox.front() {

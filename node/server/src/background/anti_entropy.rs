@@ -226,7 +226,10 @@ impl AntiEntropy {
             }
             ExchangeStep::Read { sort_keys, .. } => {
                 transfer.local_generation = self.replica.generation().current();
-                exchange.on_read(self.replica.records_at(&sort_keys).await.map_err(local_error)?);
+                let (records, unread) =
+                    self.replica.records_at(&sort_keys).await.map_err(local_error)?;
+                exchange.defer_reads(unread);
+                exchange.on_read(records);
             }
         }
         Ok(true)

@@ -16,13 +16,13 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::{LocalBoxFuture, join_all};
+use futures_util::future::{LocalBoxFuture, OptionFuture, join_all};
 
 use kvasir_core::hinted_handoff::HandoffProgress;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::Durability;
 use kvasir_core::version::{Record, SiblingSet, Trailer};
-use kvasir_storage::TableKey;
+use kvasir_storage::{ReadError, Stored, TableKey};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
@@ -43,6 +43,8 @@ const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 const CHANGES_TIMEOUT: Duration = Duration::from_secs(60);
 /// The size of a hinted record is unknown until it is read, so few are read at a time.
 const CONCURRENT_READS: usize = 16;
+/// Larger records are loaded and sent one at a time.
+const CONCURRENT_RECORD_BYTES: usize = 2 << 20;
 /// A pass covers many ranges, because most hold too few entries to fill a batch.
 const RANGES_PER_PASS: usize = 4 * BATCH_KEYS_MAX;
 /// The limit on fallback replicas whose confirmations are tracked. Evicted ones are sent again.
@@ -74,6 +76,8 @@ struct DeliveryPass<'a> {
     failed_peers: RefCell<BTreeSet<NodeId>>,
     local_failure: Cell<bool>,
     delivered: Cell<bool>,
+    /// Held while a record above [`CONCURRENT_RECORD_BYTES`] is in memory.
+    large_turn: tokio::sync::Mutex<()>,
     handoffs: &'a RefCell<BTreeMap<TableKey, HandoffProgress>>,
 }
 
@@ -92,7 +96,7 @@ enum Action {
         data_key: TableKey,
         set: Bytes,
     },
-    /// A large collection, which is loaded only when there is memory for it.
+    /// A large collection or another large record, which is loaded only when there is memory for it.
     SendChanges {
         target: NodeId,
         route: Route,
@@ -147,8 +151,15 @@ impl HintedHandoff {
                 }
                 let (failed_peers, local_failure, delivered) = Default::default();
                 let (view, formed, handoffs) = (&*view, &*formed, &handoffs);
-                let pass =
-                    DeliveryPass { view, formed, failed_peers, local_failure, delivered, handoffs };
+                let pass = DeliveryPass {
+                    view,
+                    formed,
+                    failed_peers,
+                    local_failure,
+                    delivered,
+                    large_turn: Default::default(),
+                    handoffs,
+                };
                 let completed = self.deliver(&pass, &ranges).await;
                 for range in ranges {
                     let empty = !self.hint_store.usage().has_entries(range);
@@ -181,8 +192,10 @@ impl HintedHandoff {
                         pass.local_failure.set(true);
                     }
                 }
-                while entries.len() >= CONCURRENT_READS {
-                    batch.extend(self.load(pass, entries.drain(..CONCURRENT_READS)).await);
+                let is_large = |(_, value): &(_, Bytes)| value.len() > CONCURRENT_RECORD_BYTES;
+                while entries.len() >= CONCURRENT_READS || entries.iter().any(is_large) {
+                    let count = entries.len().min(CONCURRENT_READS);
+                    batch.extend(self.load(pass, entries.drain(..count)).await);
                     if self.is_full(&batch) {
                         self.deliver_batch(pass, std::mem::take(&mut batch)).await;
                     }
@@ -252,7 +265,9 @@ impl HintedHandoff {
                 }
                 Some(&usage.hints_delivered)
             }
-            Action::SendChanges { target, route, data_key, .. } => {
+            Action::SendChanges { target, route, data_key, bytes } => {
+                let turn = (bytes > CONCURRENT_RECORD_BYTES).then(|| pass.large_turn.lock());
+                let _turn = OptionFuture::from(turn).await;
                 let send = Box::pin(self.send_changes(pass, route, &data_key, target));
                 if !matches!(timeout(CHANGES_TIMEOUT, send).await, Ok(Ok(()))) {
                     pass.local_failure.set(true);
@@ -343,18 +358,25 @@ impl HintedHandoff {
             return Ok(None);
         }
         let stored =
-            self.replica.store().peek::<CachedKey>(&data_key).await.map_err(|e| e.to_string())?;
-        if let Some(trailer) = stored.as_ref().and_then(|stored| Trailer::of(&stored.bytes)) {
-            let bytes = trailer.stored_bytes as usize;
+            self.replica.store().peek_up_to::<CachedKey>(&data_key, CONCURRENT_RECORD_BYTES).await;
+        let large_bytes = match &stored {
+            Ok(Some(Stored { bytes, .. })) => Trailer::of(bytes)
+                .map(|trailer| trailer.stored_bytes as usize)
+                .or((bytes.len() > CONCURRENT_RECORD_BYTES).then_some(bytes.len())),
+            Err(ReadError::OverLimit { bytes }) => Some(*bytes),
+            _ => None,
+        };
+        if let Some(bytes) = large_bytes {
             return Ok(Some(Action::SendChanges { target, route, data_key, bytes }));
         }
-        let record = self.replica.local_record(&data_key, Ok(stored));
+        let record = self.replica.local_record(&data_key, stored);
         let state =
             record.and_then(|record| Ok(record.into_state()?)).map_err(|e| e.to_string())?;
         Ok(Some(Action::SendRecord { target, route, data_key, set: state.set.encode().into() }))
     }
 
-    /// Sends only the record's digest at first. An owner that lacks it names the versions that it has.
+    /// Of a collection, sends only the digest at first. An owner that lacks it names the versions
+    /// that it has. Any other record is sent whole.
     async fn send_changes(
         &self,
         pass: &DeliveryPass<'_>,
@@ -364,7 +386,11 @@ impl HintedHandoff {
     ) -> Result<(), Refusal> {
         let state = self.replica.lookup(key).await?.into_state().map_err(transfer::malformed)?;
         let send = async |message| self.exchange(pass, route, key, message, owner).await;
-        let pause = match send(transfer::encode_from(&state.set, &state.set)).await {
+        let first = match state.set.is_large() {
+            true => transfer::encode_from(&state.set, &state.set),
+            false => state.set.encode().into(),
+        };
+        let pause = match send(first).await {
             Err(Refusal::UnknownBase { known }) => {
                 self.replica.resend((key, owner), (&state.set, &known), send).await
             }

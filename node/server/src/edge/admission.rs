@@ -59,7 +59,7 @@ impl AdmissionGate {
         Rejected { full, pause_ms: self.pressure.pause_ms() }
     }
 
-    /// Returns the error for a request that has waited for memory in vain, and counts it.
+    /// Returns the error for a request that got no memory in time, and counts it.
     pub fn lack_of_memory(&self) -> Rejected {
         self.rejection(self.pressure.count_lack_of_memory())
     }

@@ -210,10 +210,11 @@ impl<'a> BatchScope<'a> {
                 self.read_up_to(key, max_bytes as usize, skips_large)?
             }
             Operation::Describe(request) => run(worker.serve_describe(request, deadline)),
-            Operation::ReadFallback => run(async move {
-                let set = worker.hint_store.read(&key).await?;
-                Ok(Reply::Set(set.encode().into()))
-            }),
+            Operation::ReadFallback => {
+                run(
+                    async move { Ok(Reply::Set(worker.hint_store.read(&key).await?.encode().into())) },
+                )
+            }
             Operation::Write(delta) => logged(self.apply(&key, &delta))?,
             Operation::WriteFallback(Delta { set, durability }) => run(async move {
                 let merged =
@@ -242,10 +243,7 @@ impl<'a> BatchScope<'a> {
             Operation::Accept(proposal) => {
                 logged(run_now(self.clone().accept(key, proposal)).map_err(|rest| rest as _))?
             }
-            Operation::Watch { for_ms } => {
-                worker.serve_watch(key.hash(), self.from, Duration::from_millis(for_ms.into()))?;
-                OperationState::Done(Reply::Applied)
-            }
+            Operation::Watch { for_ms } => self.watch(&key, for_ms)?,
             Operation::Lease(lease) => {
                 start(async move { Ok(Reply::Lease(worker.serve_lease(&key, lease).await)) })?
             }
@@ -253,6 +251,12 @@ impl<'a> BatchScope<'a> {
                 self.acquire_and_read(key, Some(requester), (ballot, None))?
             }
         })
+    }
+
+    fn watch(&self, key: &TableKey, for_ms: u32) -> Result<OperationState<'a>, Refusal> {
+        let duration = Duration::from_millis(for_ms.into());
+        self.handler.worker.serve_watch(key.hash(), self.from, duration)?;
+        Ok(OperationState::Done(Reply::Applied))
     }
 
     fn store_handoff(

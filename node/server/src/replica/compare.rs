@@ -18,6 +18,8 @@ use super::transfer::convert_stored;
 
 /// Maximum keys and value bytes per read.
 const SCAN_CHUNK: (usize, usize) = (512, 1 << 20);
+/// Size at which the records that wait to be sent to a peer are enough.
+const READ_BYTES: usize = 1 << 20;
 /// Maximum number of keys scanned for one response.
 const SCANNED_KEYS_MAX: usize = 8_192;
 
@@ -159,20 +161,25 @@ impl Replica {
         }
     }
 
-    /// Returns the records at `positions`, skipping absent keys.
-    pub async fn records_at(
+    /// Returns the records at `positions`, skipping absent keys, until they take [`READ_BYTES`].
+    /// Also returns the positions that are left.
+    pub async fn records_at<'a>(
         &self,
-        positions: &[Bytes],
-    ) -> Result<Vec<(Bytes, KeyRecord)>, LocalError> {
-        let mut out = Vec::new();
-        for position in positions {
+        mut positions: &'a [Bytes],
+    ) -> Result<(Vec<(Bytes, KeyRecord)>, &'a [Bytes]), LocalError> {
+        let (mut out, mut bytes) = (Vec::new(), 0);
+        while bytes < READ_BYTES
+            && let Some(position) = positions.split_off_first()
+        {
             let Some(key) = decode_position(position)? else { continue };
             let set = self.read(&key).await?;
             if !set.is_empty() {
-                out.push((position.clone(), key_record(&key, &self.encode_whole(set).await?)));
+                let encoded = self.encode_whole(set).await?;
+                bytes += encoded.len();
+                out.push((position.clone(), key_record(&key, &encoded)));
             }
         }
-        Ok(out)
+        Ok((out, positions))
     }
 }
 
@@ -213,7 +220,40 @@ impl ResponsePage {
 mod tests {
     use super::*;
     use kvasir_core::merkle::{KeyDigest, MerkleRequest, MerkleTree, Subtree, respond};
+    use kvasir_core::ring::Durability;
+    use kvasir_core::version::{Actor, Context, DotAllocator, Sibling, SiblingSet, Timestamp};
+    use kvasir_storage::{Manual, MemoryDisk, Store, StoreOptions};
     use proptest::prelude::*;
+    use std::sync::Arc;
+
+    use crate::replica::MerkleIndex;
+
+    struct FrozenClock;
+
+    impl crate::world::Clock for FrozenClock {
+        fn wall_ms(&self) -> u64 {
+            1_800_000_000_000
+        }
+    }
+
+    #[tokio::test]
+    async fn records_for_a_peer_are_read_in_bounded_steps() {
+        let merkle = Arc::new(MerkleIndex::new(true, 16, Some([7; 32])));
+        let (options, disk) = (StoreOptions::new("db"), Arc::new(MemoryDisk::new()));
+        let store = Store::open(options, disk, Manual::new(), merkle.clone()).unwrap();
+        let dots = Arc::new(DotAllocator::new(1));
+        let replica = Replica::new((store, merkle), dots, Arc::new(FrozenClock));
+        replica.generation().advance_to(1);
+        let keys = [1, 2, 3, 4, 5].map(|number| TableKey::new(number, b"b", b"k"));
+        for key in &keys {
+            let value = Sibling::value(Timestamp(1), vec![0; READ_BYTES / 2]);
+            let set = SiblingSet::delta(Context::new(), Actor { tag: 2, serial: 0 }.dot(1), value);
+            replica.merge(key, set, 1, Durability::Memory).await.unwrap();
+        }
+        let positions = keys.map(|key| copy_key(&key));
+        let (records, unread) = replica.records_at(&positions).await.unwrap();
+        assert_eq!((records.len(), unread), (2, &positions[2..]));
+    }
 
     fn node() -> impl Strategy<Value = Subtree> {
         (0..40_u8, any::<u32>()).prop_map(|(depth, index)| Subtree { depth, index: index % 3_000 })

@@ -6,6 +6,8 @@
 //! explicitly are therefore scaled down.
 
 use std::path::Path;
+use std::thread;
+use std::time::Duration;
 
 use crate::config::{Config, Size};
 
@@ -16,6 +18,8 @@ const WORKER_BYTES: u64 = 32 << 20;
 /// A quarter of the limit is left for untracked memory: the allocator, connections and stacks.
 const HEADROOM_DIVISOR: u64 = 4;
 const COLLECTIONS_DIVISOR: u64 = 4;
+/// About how fast a process can touch new memory.
+const GROWTH_BYTES_PER_MS: u64 = 2 << 20;
 
 /// Returns the lowest memory limit of this process's cgroups, if any.
 pub fn limit() -> Option<u64> {
@@ -33,6 +37,23 @@ pub fn resident() -> Option<(u64, u64)> {
 #[cfg(not(target_os = "linux"))]
 pub fn resident() -> Option<(u64, u64)> {
     None
+}
+
+/// Starts a thread that calls `return_freed` while the process takes more than half of `limit`.
+///
+/// The allocator keeps freed memory for a while, which makes it cheap to use again. With values of
+/// many MiB, that is hundreds of MiB, and the limit counts them.
+pub fn return_freed_near(limit: u64, return_freed: fn()) -> std::io::Result<()> {
+    let watch = move || {
+        loop {
+            let headroom = resident().map_or(limit, |(bytes, _)| (limit / 2).saturating_sub(bytes));
+            if headroom == 0 {
+                return_freed();
+            }
+            thread::sleep(Duration::from_millis((headroom / GROWTH_BYTES_PER_MS).max(25)));
+        }
+    };
+    thread::Builder::new().name("memory".to_owned()).spawn(watch).map(drop)
 }
 
 /// Like [`limit`], under `root`. `groups` is the content of `/proc/self/cgroup`.

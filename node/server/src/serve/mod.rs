@@ -66,6 +66,8 @@ pub struct Options {
     /// Whether the node forms a cluster by itself.
     pub single_node: bool,
     pub origin: copies::VolumeOrigin,
+    /// Makes the allocator return the memory that is free to the system.
+    pub return_freed_memory: fn(),
 }
 
 /// Runs a node until it is stopped. `faults` apply to its traffic to peers.
@@ -166,7 +168,12 @@ fn stay_stopped(config: &Config) -> Result<ExitCode, StartError> {
 fn start(config: Config, faults: Faults, options: Options) -> Result<ExitCode, StartError> {
     let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let workers = config.workers.threads(cores);
-    let (config, workers) = memory::fit(with_default_machine(config), workers, memory::limit());
+    let limit = memory::limit();
+    let (config, workers) = memory::fit(with_default_machine(config), workers, limit);
+    if let Some(limit) = limit {
+        memory::return_freed_near(limit, options.return_freed_memory)
+            .map_err(|error| StartError::Thread(error.to_string()))?;
+    }
     let config = Arc::new(bounds::fit_to_file_limit(config, workers as u64)?);
     let security = PeerSecurity::for_start(&config)?;
     let world = real_world(faults, security.tls.clone())?;

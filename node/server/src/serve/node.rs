@@ -491,6 +491,7 @@ fn redis_port(
         scripts: shared.serial.scripts.clone(),
         create_lock: Mutex::default(),
         sparse_list_lock: Mutex::default(),
+        long_pages: Default::default(),
         timeout: http.timeout.0,
         value_max_bytes: shared.config.redis_value_max_bytes().bytes(),
         budget,

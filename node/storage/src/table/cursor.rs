@@ -4,17 +4,21 @@
 //! read-ahead, and never extend past the end of the range. The cursor neither reads nor fills the
 //! block cache, so a scan cannot evict hot blocks or skew the cache's counters.
 
-use super::block::{BadBlock, Block, BlockCursor};
+use super::block::{BadBlock, Block, BlockCursor, key_prefix};
 use super::fetch::{CACHED_READ_MAX_BYTES, check_limit};
 use super::frame::{BlockHandle, BlockKind, content_bytes};
 use super::index_cursor::IndexCursor;
 use super::lookup::ReadMode;
 use super::{Table, TableError};
+use crate::locks::lock;
 use bytes::Bytes;
 use std::ops::Bound;
 use std::sync::Arc;
 
 const FIRST_WINDOW_BYTES: usize = 8 << 10;
+/// The index does not say where a block begins, so a cursor reads one block beyond its range. Above
+/// this size, the table remembers the beginning, and the scans of other ranges skip the block.
+const LARGE_BLOCK_BYTES: usize = 256 << 10;
 
 /// An iterator over entries in table order: key ascending, newest version first.
 ///
@@ -145,6 +149,9 @@ impl TableCursor {
         self.entries = None;
         while let Some(at) = self.index_cursor.current()? {
             self.data_handle = at;
+            if at.len as usize > FIRST_WINDOW_BYTES && self.begins_past_end(at) {
+                break;
+            }
             let block = self.data_block(at)?;
             let entries = match from {
                 Some(key) => BlockCursor::seek(block, key, u64::MAX),
@@ -158,6 +165,11 @@ impl TableCursor {
             self.index_cursor.advance()?;
         }
         Ok(())
+    }
+
+    fn begins_past_end(&self, at: BlockHandle) -> bool {
+        let (Bound::Included(end) | Bound::Excluded(end)) = &self.end else { return false };
+        lock(&self.table.large_blocks).get(&at.offset).is_some_and(|first| *first > key_prefix(end))
     }
 
     /// Fails if the read mode does not allow a block of this size.
@@ -200,7 +212,13 @@ impl TableCursor {
         };
         self.check_size(content_bytes(&stored))?;
         let content = self.table.open_block(&stored, at, BlockKind::Data)?;
-        Block::parse(content).map_err(|BadBlock| self.malformed(at))
+        let is_large = content.len() > LARGE_BLOCK_BYTES;
+        let block = Block::parse(content).map_err(|BadBlock| self.malformed(at))?;
+        if is_large {
+            let first = BlockCursor::first(block.clone()).map_err(|BadBlock| self.malformed(at))?;
+            lock(&self.table.large_blocks).insert(at.offset, key_prefix(first.key()));
+        }
+        Ok(block)
     }
 
     fn invalidate_past_end(&mut self) {

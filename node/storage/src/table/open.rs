@@ -80,6 +80,7 @@ impl Table {
             index: None,
             filter: None,
             faults: Mutex::default(),
+            large_blocks: Mutex::default(),
         };
         table.make_resident()?;
         Ok(table)

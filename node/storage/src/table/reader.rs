@@ -33,6 +33,8 @@ pub struct Table {
     pub(super) index: Option<ResidentIndex>,
     pub(super) filter: Option<ResidentFilter>,
     pub(super) faults: Mutex<BTreeMap<u64, String>>,
+    /// By offset, the prefix of the first key of each large data block that a cursor has read.
+    pub(super) large_blocks: Mutex<BTreeMap<u64, u64>>,
 }
 
 enum BlockLocation {

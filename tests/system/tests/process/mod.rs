@@ -1,7 +1,7 @@
 //! Tests with real nodes as processes on loopback, run by `tests/run slow`.
 //!
-//! `faults`, `full_disks` and `power_cut` need root on Linux and are run by `tests/run root`.
-//! `upgrade` needs an old binary and is run by `tests/run upgrade`.
+//! `faults`, `full_disks`, `largest_requests` and `power_cut` need root on Linux and are run by
+//! `tests/run root`. `upgrade` needs an old binary and is run by `tests/run upgrade`.
 
 mod access;
 mod backup;
@@ -19,6 +19,7 @@ mod import;
 mod import_redis;
 mod kill_all;
 mod kill_one;
+mod largest_requests;
 mod lifecycle;
 mod lost_site;
 mod memory;

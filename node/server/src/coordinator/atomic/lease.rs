@@ -25,11 +25,11 @@ use crate::coordinator::messages::outbox::{Envelope, Message};
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::lease_table::{HOLD_MAX, WAIT};
-use crate::coordinator::worker::memory::give_up_at;
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::placement::{Nodes, Owner};
 use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::BatchKind;
+use crate::coordinator::write::commands::give_up_at;
 use crate::diagnosis::waits::{self, Cause};
 use crate::peer::{LeaseHolder, LeaseOperation, Operation, Refusal, Reply};
 

@@ -21,13 +21,12 @@ use crate::coordinator::read::quorum_read::KnownDigest;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{KeyOutcome, KeyRequest};
 use crate::coordinator::worker::Worker;
-use crate::coordinator::worker::memory::give_up_at;
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::{
     BatchKind, Finished, Job, Outcome, QueueAction, QueueId, Turn, Waiter,
 };
-use crate::coordinator::write::commands::build_index;
+use crate::coordinator::write::commands::{build_index, give_up_at};
 use crate::coordinator::write::update;
 use crate::diagnosis::waits::{self, Cause};
 use crate::planted::{Bug, is_planted};
@@ -253,11 +252,8 @@ impl QueueDrainer {
                 (Err(error), _) => Err(error.clone()),
                 (_, None) => Ok(Vec::new()),
                 (Ok((BatchKind::Atomic, lease)), Some(deadline)) => {
-                    let start = RoundStart {
-                        prepare: early.prepare,
-                        ticket: Some(batch.0),
-                        record_bytes: loaded.record_bytes,
-                    };
+                    let (prepare, ticket) = (early.prepare, Some(batch.0));
+                    let start = RoundStart { prepare, ticket, record_bytes: loaded.record_bytes };
                     let round = paxos::run(worker, plan.clone(), (&jobs, start), deadline);
                     lease::hold(worker, &plan, lease.as_ref(), Box::pin(round)).await
                 }

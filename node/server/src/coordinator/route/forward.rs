@@ -19,11 +19,11 @@ use crate::coordinator::messages::inbox::{Inbox, Response};
 use crate::coordinator::messages::outbox::{Envelope, Message};
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{KeyOutcome, KeyRequest, Responders};
-use crate::coordinator::worker::memory::give_up_at;
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::BatchKind;
 use crate::coordinator::worker::{RETRY_PAUSE, Worker};
+use crate::coordinator::write::commands::give_up_at;
 use crate::diagnosis::waits::{self, Cause};
 use crate::peer::{Operation, Refusal, Reply, encode};
 

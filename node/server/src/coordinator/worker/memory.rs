@@ -122,8 +122,8 @@ impl MemoryPool {
         missing == 0 || acquire().map(|more| held.add(more)).is_ok()
     }
 
-    /// Waits until `held` has `bytes`, and releases it meanwhile. Gives up shortly before the
-    /// deadline, so that the client learns in time that its request was refused.
+    /// Waits until `held` has `bytes`, and releases it meanwhile. Gives up with a quarter of
+    /// the time left: a write that began later would often end without a known outcome.
     pub(crate) async fn wait_for(
         &self,
         held: &mut HeldMemory,
@@ -135,8 +135,9 @@ impl MemoryPool {
         }
         *held = HeldMemory::default();
         self.waits.fetch_add(1, Relaxed);
+        let until = deadline - deadline.saturating_duration_since(Instant::now()) / 4;
         let acquire = self.available.clone().acquire_many_owned(self.permits(bytes) as u32);
-        let acquire = waits::on(Cause::Queue, timeout_at(give_up_at(deadline), acquire));
+        let acquire = waits::on(Cause::Queue, timeout_at(until, acquire));
         let Ok(Ok(permit)) = Box::pin(acquire).await else {
             self.refusals.fetch_add(1, Relaxed);
             return Err(no_memory());
@@ -171,11 +172,6 @@ impl Reservation<'_> {
 /// The error of a request that got no memory, and has stored nothing.
 pub(crate) fn no_memory() -> RequestError {
     RequestError::Overloaded { retry_after_ms: 100 }
-}
-
-/// Returns when to abandon a request, so that its client learns in time that nothing was stored.
-pub(crate) fn give_up_at(deadline: Instant) -> Instant {
-    deadline - deadline.saturating_duration_since(Instant::now()) / 10
 }
 
 #[cfg(test)]

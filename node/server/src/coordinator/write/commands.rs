@@ -17,7 +17,7 @@ use crate::coordinator::read::read;
 use crate::coordinator::request::InlineVec;
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::worker::Worker;
-use crate::coordinator::worker::memory::{Reservation, UNRESERVED_BYTES, give_up_at};
+use crate::coordinator::worker::memory::{Reservation, UNRESERVED_BYTES};
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
 use crate::peer::frame::BODY_MAX_BYTES;
 use crate::replica::{CachedKey, KeyState};
@@ -81,6 +81,11 @@ pub(crate) fn are_light_on(commands: &[KeyCommand], set: &SiblingSet, is_indexed
     };
     commands.len() <= LIGHT_ITEMS
         && unindexed + commands.len() + commands.iter().map(items).sum::<usize>() <= LIGHT_ITEMS
+}
+
+/// Returns when to abandon a request, so that its client learns in time that nothing was stored.
+pub(crate) fn give_up_at(deadline: Instant) -> Instant {
+    deadline - deadline.saturating_duration_since(Instant::now()) / 10
 }
 
 pub(crate) fn results_too_large() -> RequestError {

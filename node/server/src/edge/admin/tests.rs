@@ -585,6 +585,7 @@ fn metrics() -> MetricsPage {
     page.buckets(&PartitionUsage { unnamed: Some(Default::default()), ..Default::default() }, 0);
     page.coordination(&coordination);
     page.atomic(&coordination);
+    page.memory_pools(&crate::coordinator::MemoryPools::new(0));
     page.notifications(&http, &redis, &coordination);
     page.store(&StoreStats { tables_by_level: vec![2, 1], flushes: 7, ..StoreStats::default() });
     page

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
 use kvasir_core::ring::{BucketName, DATABASES, Mode, SettingsChange};
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::batching::{CommandBatcher, PipelineResults, Sharing};
@@ -43,6 +43,8 @@ pub struct RedisPort {
     pub create_lock: Mutex<()>,
     /// Held while listing many partitions at once. Several such lists would overload the peers.
     pub sparse_list_lock: Mutex<()>,
+    /// Limits the long pages of keys that are collected at once.
+    pub long_pages: LongPages,
     pub pubsub: Broker,
     pub lua: Rc<LuaEngine>,
     pub scripts: Arc<ScriptCache>,
@@ -55,6 +57,15 @@ pub struct RedisPort {
     pub now_us: Rc<dyn Fn() -> u64>,
     pub stats: Arc<RedisStats>,
     pub server_info: ServerInfo,
+}
+
+/// A page of keys can take 8 MiB, so only a few clients of a worker collect a long one at a time.
+pub struct LongPages(pub(super) Semaphore);
+
+impl Default for LongPages {
+    fn default() -> Self {
+        Self(Semaphore::new(8))
+    }
 }
 
 const CREATE_RETRY_INTERVAL: Duration = Duration::from_millis(20);

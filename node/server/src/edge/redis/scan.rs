@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::usage::UsageQuery;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::codec::RedisReply;
 use super::command::{integer, syntax_error};
@@ -17,6 +17,7 @@ use super::keys::type_name;
 use super::run::{RedisPort, bucket_name};
 use crate::coordinator::clear::{ClearError, PAGE_KEYS};
 use crate::coordinator::{ListPage, ListRequest, ListedKey};
+use crate::diagnosis::waits::{self, Cause};
 use crate::edge::admission::{BATCH_WEIGHT, SINGLE_WEIGHT};
 use crate::edge::buckets::SettingsError;
 use crate::edge::buckets::clear_step;
@@ -32,6 +33,10 @@ const CURSOR_SHIFT: u32 = 11;
 const PAGE_TIME: Duration = Duration::from_millis(100);
 /// Short, because many clients send INFO when they connect.
 const INFO_TIMEOUT: Duration = Duration::from_millis(200);
+/// A page of more keys waits for one of [`RedisPort::long_pages`].
+const SHORT_PAGE_KEYS: usize = 100;
+/// A reply of KEYS up to this size is never refused for lack of memory.
+const SHORT_REPLY_BYTES: u64 = 256 << 10;
 const PARTLY_FLUSHED: &str = "some keys may have been deleted; repeat the command";
 
 /// Returns the reply to a failed flush. `has_deleted` is true if an earlier step deleted keys.
@@ -72,6 +77,12 @@ impl RedisPort {
 
     async fn list(&self, request: ListRequest) -> Result<ListPage, RedisReply> {
         let _permit = self.gate.enter(SINGLE_WEIGHT)?;
+        let _slot = if request.limit > SHORT_PAGE_KEYS {
+            let slot = timeout(self.timeout / 2, self.long_pages.0.acquire());
+            Some(waits::on(Cause::Queue, slot).await.map_err(|_| self.gate.lack_of_memory())?)
+        } else {
+            None
+        };
         // These pages have no values, and the caller keeps one while it asks for the next.
         Ok(ListPage { memory: Default::default(), ..self.coordinator.list(request).await? })
     }
@@ -141,14 +152,19 @@ impl RedisPort {
 
     /// KEYS: returns all keys that match a pattern, up to a limit.
     pub async fn keys(&self, database: u8, pattern: &Bytes) -> Result<RedisReply, RedisReply> {
-        let (mut found, mut bytes) = (Vec::new(), 0);
+        let (mut found, mut bytes, collected) = (Vec::new(), 0, self.new_reply_counter());
         self.for_each_page(database, pattern, |keys| {
             let mut matcher = Matcher::default();
             for key in keys.into_iter().filter(|key| matcher.is_match(pattern, key)) {
                 bytes += key.len();
+                collected.add((key.len() + size_of::<RedisReply>()) as u64);
                 found.push(RedisReply::Bytes(key));
             }
             matcher.finish()?;
+            let (own, all) = collected.bytes();
+            if own > SHORT_REPLY_BYTES && all - own >= self.gate.unread_max() {
+                return Err(self.gate.lack_of_memory().into());
+            }
             match found.len() > KEYS_REPLY_MAX || bytes > KEYS_REPLY_MAX_BYTES {
                 true => Err(RedisReply::Error("ERR too many keys for one reply. try: SCAN".into())),
                 false => Ok(()),

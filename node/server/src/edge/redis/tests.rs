@@ -233,6 +233,7 @@ fn port(rules: Option<AccessRules>) -> RedisPort {
         created_databases: Cell::new(u16::MAX),
         create_lock: Mutex::default(),
         sparse_list_lock: Mutex::default(),
+        long_pages: Default::default(),
         lua: Rc::new(LuaEngine::new(1_000, Arc::default())),
         scripts: Arc::default(),
         timeout: Duration::from_secs(5),

@@ -56,3 +56,15 @@ fn queued_updates_of_a_large_value_do_not_overfill_the_memtable() {
     updates.into_iter().for_each(|update| drop(rig.run_until_ready(update).unwrap()));
     assert_eq!(rig.get(0).unwrap().unwrap().len(), VALUE_BYTES + 70);
 }
+
+#[test]
+fn scan_of_a_range_without_keys_skips_a_large_block_that_is_known_to_follow() {
+    let rig = rig_with(2);
+    let mut hashes = [key(0).hash(), key(1).hash()];
+    hashes.sort_unstable();
+    let (from, to) = (TableKey::first_of(hashes[1] - 2), TableKey::first_of(hashes[1] - 1));
+    assert_eq!(rig.scan().len(), 2);
+    let scan = rig.store.scan(&rig.store.snapshot(), &from, Some(&to), 10, 1 << 20);
+    let chunk = scan.try_take().ok().expect("no reader thread is needed");
+    assert_eq!(chunk.unwrap().entries, []);
+}

@@ -3,6 +3,9 @@
 use super::{HintScale, TAIL_BYTES, key_prefix};
 use crate::table::varint;
 
+/// The next block gets as much room as the last one had, unless that held a large value.
+const RESERVED_MAX_BYTES: usize = 64 << 10;
+
 #[derive(Default)]
 pub(crate) struct BlockBuilder {
     content: Vec<u8>,
@@ -48,7 +51,7 @@ impl BlockBuilder {
     pub(crate) fn finish(&mut self) -> Vec<u8> {
         let (width, bytes) = (self.offset_width(), self.len());
         let mut out = std::mem::take(&mut self.content);
-        self.content.reserve(out.capacity());
+        self.content.reserve(out.capacity().min(RESERVED_MAX_BYTES));
         out.reserve_exact(bytes - out.len());
         let scale = HintScale::between(
             self.prefixes.first().copied().unwrap_or_default(),

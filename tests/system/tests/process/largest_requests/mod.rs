@@ -1,0 +1,106 @@
+//! Sends every kind of request, at its largest allowed size and from 200 clients at once, to three
+//! nodes with 1 GiB each. No node may die, and each client gets an answer or a refusal. Alone, each
+//! request must be answered.
+//!
+//! A new kind of request gets a row in `table.rs`. Needs root on Linux, for the memory cgroups.
+
+mod table;
+mod wire;
+
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use kvasir_tests::process::cgroup::Cgroup;
+use kvasir_tests::process::{Cluster, TIMEOUT, run};
+
+use table::{Row, Values};
+use wire::{Outcome, Request};
+
+const CLIENTS: usize = 200;
+const MEMORY_BYTES: u64 = 1 << 30;
+/// The node of each client, in turn. One node coordinates most requests, and all serve their peers.
+const NODES: [usize; 5] = [0, 0, 0, 1, 2];
+
+async fn limited_cluster() -> (Cluster, Vec<Cgroup>) {
+    // Most rows last as long as the timeout.
+    let mut cluster = Cluster::on_loopback(&["dc1"; 3], &["workers.count=2", "http.timeout=3s"]);
+    let group = |node| Cgroup::memory(&format!("largest-{node}"), MEMORY_BYTES);
+    let groups: Vec<_> = (0..3).map(group).collect::<Result<_, _>>().expect("memory cgroups");
+    for (node, group) in cluster.nodes.iter_mut().zip(&groups) {
+        let enter = format!("echo $$ >{} && exec \"$@\"", group.procs_file().display());
+        node.command_prefix = ["sh", "-c", &enter, "sh"].map(String::from).into();
+    }
+    cluster.enable_redis();
+    cluster.start_all().await;
+    cluster.form(3, 3).await;
+    (cluster, groups)
+}
+
+async fn send(cluster: &Cluster, node: usize, request: &Request) -> Outcome {
+    let servers = if request.is_http() { cluster.servers() } else { cluster.redis_servers() };
+    let outcome = tokio::time::timeout(TIMEOUT, request.send(&servers[node])).await;
+    outcome.unwrap_or_else(|_| Outcome::Wrong("no response".to_string()))
+}
+
+/// Repeats a request until it is answered, since the nodes may still be busy with earlier ones.
+async fn send_alone(cluster: &mut Cluster, name: &str, request: &Request) {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let outcome = send(cluster, 0, request).await;
+        check_alive(cluster, name);
+        match outcome {
+            Outcome::Answered => return,
+            Outcome::Refused(_) if Instant::now() < deadline => {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+            other => panic!("{name}, alone: {other:?}"),
+        }
+    }
+}
+
+fn check_alive(cluster: &mut Cluster, name: &str) {
+    for node in 0..3 {
+        let status = cluster.try_wait(node);
+        assert_eq!(status, None, "{name} has killed node {node}");
+    }
+}
+
+/// Returns a node's highest resident memory since the last call, in MiB.
+fn take_peak(cluster: &Cluster, node: usize) -> u64 {
+    let dir = format!("/proc/{}", cluster.pid(node));
+    let status = std::fs::read_to_string(format!("{dir}/status")).expect("the node runs");
+    std::fs::write(format!("{dir}/clear_refs"), "5").expect("the peak is reset");
+    let kib =
+        status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
+    kib.and_then(|kib| kib.parse::<u64>().ok()).expect("a peak") >> 10
+}
+
+async fn run_row(cluster: &mut Cluster, values: &Values, (name, request): Row) {
+    let started = Instant::now();
+    send_alone(cluster, name, &request(values, 0)).await;
+    let (alone, shared) = (started.elapsed(), &*cluster);
+    let client = async |client: usize| {
+        send(shared, NODES[client % NODES.len()], &request(values, client)).await
+    };
+    let outcomes = join_all((1..=CLIENTS).map(client)).await;
+    check_alive(cluster, name);
+    let wrong = outcomes.iter().find(|outcome| matches!(outcome, Outcome::Wrong(_)));
+    assert_eq!(wrong, None, "{name}");
+    let answered = outcomes.iter().filter(|outcome| **outcome == Outcome::Answered).count();
+    let (peaks, all) = ([0, 1, 2].map(|node| take_peak(cluster, node)), started.elapsed() - alone);
+    println!("{name}: {alone:.1?} alone, {answered} answered in {all:.1?}, at most {peaks:?} MiB");
+}
+
+#[test]
+#[ignore = "needs root: tests/run root"]
+fn largest_requests_from_200_clients_fit_in_one_gib() {
+    run(async {
+        let ((mut cluster, _groups), values) = (limited_cluster().await, Values::new());
+        for request in values.initial_writes() {
+            send_alone(&mut cluster, "an initial write", &request).await;
+        }
+        for row in table::ROWS {
+            run_row(&mut cluster, &values, *row).await;
+        }
+    });
+}
