@@ -56,6 +56,7 @@ impl Table {
             index: None,
             filter: None,
             faults: Mutex::default(),
+            large_blocks: Default::default(),
         }
     }
 
