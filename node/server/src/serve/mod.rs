@@ -166,14 +166,7 @@ fn stay_stopped(config: &Config) -> Result<ExitCode, StartError> {
 }
 
 fn start(config: Config, faults: Faults, options: Options) -> Result<ExitCode, StartError> {
-    let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
-    let workers = config.workers.threads(cores);
-    let limit = memory::limit();
-    let (config, workers) = memory::fit(with_default_machine(config), workers, limit);
-    if let Some(limit) = limit {
-        memory::return_freed_near(limit, options.return_freed_memory)
-            .map_err(|error| StartError::Thread(error.to_string()))?;
-    }
+    let (config, workers) = fit_to_machine(config, &options)?;
     let config = Arc::new(bounds::fit_to_file_limit(config, workers as u64)?);
     let security = PeerSecurity::for_start(&config)?;
     let world = real_world(faults, security.tls.clone())?;
@@ -246,6 +239,18 @@ fn ports(config: &Config) -> Vec<&str> {
 }
 
 type Opened = Result<(Arc<NodeContext>, ControlParts), StartError>;
+
+/// Returns the configuration and the number of workers for the cores and the memory limit, and starts
+/// to watch that limit.
+fn fit_to_machine(config: Config, options: &Options) -> Result<(Config, usize), StartError> {
+    let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
+    let (workers, limit) = (config.workers.threads(cores), memory::limit());
+    if let Some(limit) = limit {
+        memory::return_freed_near(limit, options.return_freed_memory)
+            .map_err(|error| StartError::Thread(error.to_string()))?;
+    }
+    Ok(memory::fit(with_default_machine(config), workers, limit))
+}
 
 /// Opens the volume on another thread, so that signals are handled during a long recovery.
 fn open_in_background(

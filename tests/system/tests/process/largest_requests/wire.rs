@@ -13,7 +13,9 @@ type Input = BufReader<OwnedReadHalf>;
 
 /// Overload, a deadline, a limit on siblings, or a condition that another client has broken.
 const REFUSING_STATUSES: [&str; 4] = ["503", "504", "409", "412"];
-const REFUSING_ERRORS: [&str; 3] = ["TRYAGAIN", "UNKNOWN", "ERR no such key"];
+/// The same, and a key that another client has renamed or filled.
+const REFUSING_ERRORS: [&str; 4] =
+    ["TRYAGAIN", "UNKNOWN", "ERR no such key", "ERR a hash, set, sorted set or list is limited"];
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
