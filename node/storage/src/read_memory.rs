@@ -9,6 +9,8 @@ use std::sync::{Arc, Mutex};
 /// A read that needs more than this runs alone.
 pub(crate) const READ_MEMORY_BYTES: usize = 16 << 20;
 
+type StartRead = Box<dyn FnOnce(ReadPermit) + Send>;
+
 /// The budget of one store.
 #[derive(Default)]
 pub(crate) struct ReadMemory(Mutex<State>);
@@ -16,7 +18,7 @@ pub(crate) struct ReadMemory(Mutex<State>);
 #[derive(Default)]
 struct State {
     used: usize,
-    waiting: VecDeque<(usize, Box<dyn FnOnce(ReadPermit) + Send>)>,
+    waiting: VecDeque<(usize, StartRead)>,
     /// Set while a thread starts waiting reads. One that ends at once then does not recurse.
     is_starting: bool,
 }
