@@ -75,6 +75,12 @@ impl PressureStats {
         self.sum(|worker| &worker.responses)
     }
 
+    /// Returns the most bytes of responses that the clients of one worker have not read.
+    pub fn most_unread_responses(&self) -> u64 {
+        let workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        workers.iter().map(|worker| worker.responses.load(Relaxed)).max().unwrap_or(0)
+    }
+
     pub fn unread_replies(&self) -> u64 {
         self.sum(|worker| &worker.replies)
     }

@@ -5,6 +5,8 @@
 
 use std::rc::Rc;
 
+use kvasir_core::limits::VALUE_HARD_MAX_BYTES;
+
 use crate::backpressure::{Permit, Pressure, Quota, ShedReason, WorkKind};
 use crate::coordinator::request::batch::MAX_CONCURRENT_ITEMS;
 
@@ -19,6 +21,9 @@ pub const KEYS_MAX_BYTES: usize = 32 << 20;
 const KEY_BYTES: usize = 512;
 /// Up to this many keys count as no memory, so that larger requests cannot crowd them out.
 const FEW_KEYS: usize = 256;
+
+/// The result of a write up to this size is never dropped.
+const KEPT_RESULT_BYTES: u64 = 128 << 10;
 
 pub fn weight_of_keys(keys: usize) -> Quota {
     let bytes = if keys > FEW_KEYS { (keys * KEY_BYTES).min(KEYS_MAX_BYTES) } else { 0 };
@@ -82,6 +87,14 @@ impl AdmissionGate {
     /// Whether unread responses use less than half of their budget.
     pub fn has_half_response_budget(&self) -> bool {
         self.pressure.unread_bytes() < self.unread_max / 2
+    }
+
+    /// Whether even the result of a write is too large to be kept. Such results may exceed the
+    /// budget, since they cannot be read again, and the pools stop further writes well before this.
+    /// Only writes that other nodes have run get here.
+    pub fn must_drop_result(&self, bytes: u64) -> bool {
+        bytes > KEPT_RESULT_BYTES
+            && self.pressure.unread_bytes() > 2 * self.unread_max + 4 * VALUE_HARD_MAX_BYTES as u64
     }
 
     pub fn unread_max(&self) -> u64 {

@@ -22,7 +22,7 @@ pub use super::start_error::StartError;
 use super::volume::{FAILURES_FILE, data_directory};
 use super::{access_file, background, memory, packing, upgrade, volume};
 use crate::background::{AntiEntropyState, streaming};
-use crate::backpressure::Pressure;
+use crate::backpressure::{Pressure, PressureStats};
 use crate::cluster::ControlInbox;
 use crate::cluster::discovery::Discovery;
 use crate::cluster::stale_data::{StaleData, StaleMarker};
@@ -108,11 +108,12 @@ pub fn open(
     let requests = Arc::new(RequestStats::new(SlowLog::new(config.slow_log.clone())));
     let redis_stats = Arc::new(RedisStats::new(requests.clone()));
     let hub = Hub::new(identity.boot, nonce, bounds::pubsub(&config), redis_stats.pubsub.clone());
+    let pressure = Arc::<PressureStats>::default();
     let shared = NodeContext {
         watches,
         pubsub: Arc::new(hub),
         coordination: Arc::default(),
-        serial: open_serial_state(&config, &replica, &files, nonce)?,
+        serial: open_serial_state(&config, (&replica, &files), pressure.clone(), nonce)?,
         identity,
         me: LocalHello::new(Hello::blank(identity.node, nonce, identity.boot)),
         hint_store: Arc::new(HintStore::new(hint_store, replica.clone(), fallbacks, hints)),
@@ -132,7 +133,7 @@ pub fn open(
         hot_keys: Arc::default(),
         gateway: Gateway::default(),
         peer_stats: Arc::default(),
-        pressure: Arc::default(),
+        pressure,
         drain,
         leaving: AtomicBool::new(false),
         failures: AtomicU64::new(load_failure_count(&files)),
@@ -175,12 +176,14 @@ fn dot_allocator(tag: u64, node: NodeId) -> Arc<DotAllocator> {
 
 fn open_serial_state(
     config: &Config,
-    replica: &Arc<Replica>,
-    files: &SmallFiles,
+    (replica, files): (&Arc<Replica>, &SmallFiles),
+    pressure: Arc<PressureStats>,
     random: u64,
 ) -> Result<Arc<coordinator::SerialState>, StartError> {
     let acceptor = Acceptor::open(replica.clone(), files.clone()).map_err(IdentityError::from)?;
-    let memory = coordinator::MemoryPools::new(config.http.answers_max_bytes.bytes());
+    let answers = config.http.answers_max_bytes;
+    let is_backed_up = Arc::new(move || pressure.most_unread_responses() > 2 * answers.0);
+    let memory = coordinator::MemoryPools::new(answers.bytes()).refusing_while(is_backed_up);
     Ok(Arc::new(coordinator::SerialState::new(acceptor, random, config.reclaim.min_age.0, memory)))
 }
 

@@ -50,6 +50,16 @@ impl MemoryPools {
         }
     }
 
+    /// Makes operations that have waited for memory fail while `is_backed_up` holds. They were
+    /// admitted before their predecessors' results piled up, and would add theirs.
+    #[must_use]
+    pub fn refusing_while(mut self, is_backed_up: Arc<dyn Fn() -> bool + Send + Sync>) -> Self {
+        for pool in [&mut self.reads, &mut self.results, &mut self.rounds] {
+            pool.is_backed_up = Some(is_backed_up.clone());
+        }
+        self
+    }
+
     /// Returns each pool with its name in the metrics.
     pub fn all(&self) -> [(&'static str, &MemoryPool); 5] {
         [
@@ -68,7 +78,8 @@ pub struct MemoryPool {
     total: usize,
     /// An operation may use this much without a reservation.
     free_bytes: usize,
-    /// Operations that had to wait, and those among them whose time ran out.
+    is_backed_up: Option<Arc<dyn Fn() -> bool + Send + Sync>>,
+    /// Operations that had to wait, and those among them that were refused.
     pub waits: AtomicU64,
     pub refusals: AtomicU64,
 }
@@ -82,7 +93,7 @@ pub(crate) struct Reservation<'a> {
 impl MemoryPool {
     fn new(total: usize, free_bytes: usize) -> Self {
         let (available, (waits, refusals)) = (Semaphore::new(total).into(), Default::default());
-        Self { available, total, free_bytes, waits, refusals }
+        Self { available, total, free_bytes, is_backed_up: None, waits, refusals }
     }
 
     pub fn max_bytes(&self) -> usize {
@@ -138,7 +149,9 @@ impl MemoryPool {
         let until = deadline - deadline.saturating_duration_since(Instant::now()) / 4;
         let acquire = self.available.clone().acquire_many_owned(self.permits(bytes) as u32);
         let acquire = waits::on(Cause::Queue, timeout_at(until, acquire));
-        let Ok(Ok(permit)) = Box::pin(acquire).await else {
+        let permit = Box::pin(acquire).await.ok().and_then(Result::ok);
+        let is_backed_up = self.is_backed_up.as_ref().is_some_and(|holds| holds());
+        let Some(permit) = permit.filter(|_| !is_backed_up) else {
             self.refusals.fetch_add(1, Relaxed);
             return Err(no_memory());
         };
@@ -193,5 +206,15 @@ mod tests {
         assert!(Instant::now() < deadline && pool.refusals.load(Relaxed) == 1);
         let (waited, ()) = tokio::join!(other.wait_for(11, deadline), async { drop(large) });
         assert_eq!((waited, pool.reserved_bytes()), (Ok(()), 12));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn operation_that_has_waited_is_refused_while_responses_pile_up() {
+        let pool = MemoryPools::new(0).refusing_while(Arc::new(|| true)).rounds;
+        let (mut first, mut second) = (pool.reservation(), pool.reservation());
+        let deadline = Instant::now() + Duration::from_secs(1);
+        assert_eq!(first.wait_for(usize::MAX, deadline).await, Ok(()));
+        let (waited, ()) = tokio::join!(second.wait_for(1 << 20, deadline), async { drop(first) });
+        assert_eq!((waited, pool.reserved_bytes()), (Err(no_memory()), 0));
     }
 }

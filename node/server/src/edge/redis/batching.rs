@@ -472,6 +472,24 @@ mod tests {
     }
 
     #[test]
+    fn large_result_of_a_write_is_dropped_only_far_beyond_the_limit() {
+        let gate = gate();
+        let is_dropped = |bytes| {
+            let previous = Some(Bytes::from(vec![b'v'; bytes]));
+            let result =
+                OpResult { kind: Some(RedisType::String), previous, ..OpResult::default() };
+            let mut results = results(&gate, &["GETDEL a"], |_| Ok(result.clone()));
+            results.commands.remove(0).into_reply()
+                == CommandFailure::ReplyTooLarge { wrote: true }.into()
+        };
+        let others = UnreadBytes::new(gate.pressure().responses());
+        others.add(32 << 20);
+        assert!(!is_dropped(1 << 20));
+        others.add(64 << 20);
+        assert!(is_dropped(1 << 20) && !is_dropped(1 << 10));
+    }
+
+    #[test]
     fn tryagain_only_if_nothing_was_stored() {
         let (refused, unknown) =
             (Err(RequestError::NotFormed), Err(RequestError::unexpected_reply(true)));

@@ -61,6 +61,7 @@ pub(super) fn has_room(
     gate: &AdmissionGate,
 ) -> bool {
     result.output != Output::Withheld
+        && !gate.must_drop_result(bytes)
         && (bytes <= SMALL_BYTES as u64 || reply_bytes.bytes().0 + bytes <= limit(gate))
 }
 

@@ -38,7 +38,8 @@ async fn limited_cluster() -> (Cluster, Vec<Cgroup>) {
 
 async fn send(cluster: &Cluster, node: usize, request: &Request) -> Outcome {
     let servers = if request.is_http() { cluster.servers() } else { cluster.redis_servers() };
-    let outcome = tokio::time::timeout(TIMEOUT, request.send(&servers[node])).await;
+    // The timeout of the nodes applies to each page of a `KEYS`, and 200 of those take turns.
+    let outcome = tokio::time::timeout(3 * TIMEOUT, request.send(&servers[node])).await;
     outcome.unwrap_or_else(|_| Outcome::Wrong("no response".to_string()))
 }
 

@@ -61,6 +61,7 @@ pub const ROWS: &[Row] = &[
     ("APPEND", |_, n| pipeline([redis(&format!("DEL range-{n}")), redis(&format!("SETRANGE range-{n} {} x", VALUE_HARD_MAX_BYTES - 2)), redis(&format!("APPEND range-{n} x"))])),
     ("EXPIRE", |_, n| redis(&format!("EXPIRE {} 100000", string(n)))),
     ("GETEX", |_, n| redis(&format!("GETEX {} PERSIST", string(n)))),
+    ("GETEX that is read late", |_, n| redis(&format!("GETEX {} PERSIST", string(n))).read_late()),
     ("script", |_, n| redis(&format!("EVAL return(redis.call('GETRANGE',KEYS[1],0,4000000)) 1 {}", string(n)))),
     ("WATCH and MULTI", |_, n| pipeline([redis(&format!("WATCH {}", string(n))), transaction(&[&format!("GET {}", string(n))])])),
     ("COPY", |_, n| redis(&format!("COPY {} copy-{n} REPLACE", string(n)))),

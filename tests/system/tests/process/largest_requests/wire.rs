@@ -3,6 +3,7 @@
 //! A client reads while it writes, because a node may refuse a request before all of it has arrived.
 
 use std::io;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -13,9 +14,14 @@ type Input = BufReader<OwnedReadHalf>;
 
 /// Overload, a deadline, a limit on siblings, or a condition that another client has broken.
 const REFUSING_STATUSES: [&str; 4] = ["503", "504", "409", "412"];
-/// The same, and a key that another client has renamed or filled.
-const REFUSING_ERRORS: [&str; 4] =
-    ["TRYAGAIN", "UNKNOWN", "ERR no such key", "ERR a hash, set, sorted set or list is limited"];
+/// The same, a key that another client has renamed or filled, and the limit on all subscriptions.
+const REFUSING_ERRORS: [&str; 5] = [
+    "TRYAGAIN",
+    "UNKNOWN",
+    "ERR no such key",
+    "ERR a hash, set, sorted set or list is limited",
+    "ERR a node is limited to",
+];
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -28,6 +34,8 @@ pub struct Request {
     parts: Vec<Bytes>,
     /// How many replies the Redis port owes. 0 for HTTP.
     replies: usize,
+    /// How long the client waits before it begins to read.
+    delay: Duration,
 }
 
 /// Encoded arguments of a Redis command, with their number.
@@ -56,7 +64,7 @@ pub fn http(line: &str, body: &Bytes) -> Request {
     for header in lines.chain(["Host: localhost", "Connection: close", &length, ""]) {
         head.extend([header, "\r\n"]);
     }
-    Request { parts: vec![head.into(), body.clone()], replies: 0 }
+    Request { parts: vec![head.into(), body.clone()], replies: 0, delay: Duration::ZERO }
 }
 
 pub fn redis(words: &str) -> Request {
@@ -66,11 +74,11 @@ pub fn redis(words: &str) -> Request {
 pub fn redis_with(words: &str, last: &Arguments) -> Request {
     let first = Arguments::new(words.split(' '));
     let head = format!("*{}\r\n", first.1 + last.1);
-    Request { parts: vec![head.into(), first.0, last.0.clone()], replies: 1 }
+    Request { parts: vec![head.into(), first.0, last.0.clone()], replies: 1, delay: Duration::ZERO }
 }
 
 pub fn pipeline(commands: impl IntoIterator<Item = Request>) -> Request {
-    let mut all = Request { parts: Vec::new(), replies: 0 };
+    let mut all = Request { parts: Vec::new(), replies: 0, delay: Duration::ZERO };
     for command in commands {
         all.parts.extend(command.parts);
         all.replies += command.replies;
@@ -79,6 +87,11 @@ pub fn pipeline(commands: impl IntoIterator<Item = Request>) -> Request {
 }
 
 impl Request {
+    /// Leaves the response unread for longer than the nodes' timeout.
+    pub fn read_late(self) -> Self {
+        Self { delay: Duration::from_secs(4), ..self }
+    }
+
     pub fn is_http(&self) -> bool {
         self.replies == 0
     }
@@ -94,6 +107,7 @@ impl Request {
                 std::future::pending().await
             };
             let read = async {
+                tokio::time::sleep(self.delay).await;
                 match self.replies {
                     0 => read_response(input).await,
                     replies => read_replies(input, replies).await,

@@ -180,7 +180,11 @@ impl Api {
             deadline,
         };
         match self.coordinator.put(put).await {
-            Ok(outcome) => Ok(write::put_response(&outcome, format)),
+            Ok(mut outcome) => {
+                let bytes = |returned: &GetOutcome| returned.set.stored_bytes() as u64;
+                outcome.returned.take_if(|returned| self.gate.must_drop_result(bytes(returned)));
+                Ok(write::put_response(&outcome, format))
+            }
             Err(error) => Err(write::problem(&error, true)),
         }
     }
