@@ -115,7 +115,13 @@ fn disputed_time(status: &Status) -> Option<Advice> {
 
 fn lost_majority(status: &Status) -> Option<Advice> {
     let (all, (down, recovering)) = (status.cluster.as_ref()?.members, status.missing_votes());
+    let corrupted = status.members().filter(|node| !node.is_rolled_back());
+    let corrupted = Vec::from_iter(corrupted.filter(|node| node.lost_replicas > Some(0)));
     let problem = match (down, recovering) {
+        (0, 0) if !corrupted.is_empty() => format!(
+            "corruption on {} stops a recovery, and may have hit writes that no other survivor has",
+            nodes(corrupted.iter().map(|node| &node.id))
+        ),
         (0, 0) => "a recovery was interrupted, or too few replicas are current".to_owned(),
         (_, 0) => format!("{down} of {all} members are down or unreachable: bring them back"),
         (0, _) => format!(

@@ -15,7 +15,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
-use kvasir_core::merkle::{Known, TreeKey};
+use kvasir_core::merkle::{Known, Subtree, TreeKey};
 use kvasir_core::ring::moves::chunk;
 use kvasir_core::ring::moves::{Holder, LocalReplica, ReplicaCondition, Resize, SlotStage};
 use kvasir_core::ring::operation::driver::{CopiedReplica, Intake, LostReplica, MoveReport};
@@ -127,6 +127,7 @@ impl MoveTracker {
     pub fn report(&self, views: &SharedView, replica: &Replica) -> MoveReport {
         let view = views.load();
         let lost = lost_replicas(&view, replica.store());
+        let sums = merging_sums(&view, replica, &lost);
         let intake = self.intake(&view, replica, lost.is_empty());
         let is_intact = |transfer: &CopiedReplica| {
             view.usable_after_epoch.is_some_and(|usable_after| transfer.since > usable_after)
@@ -142,7 +143,7 @@ impl MoveTracker {
             || view.formed.iter().any(|formed| formed.ring.document().owns_anything(view.me));
         let fenced =
             if view.usable_after_epoch.is_some() || owns_data() { views.fenced() } else { 0 };
-        MoveReport { fenced, copied: copied.filter(is_intact).collect(), lost, intake }
+        MoveReport { fenced, copied: copied.filter(is_intact).collect(), lost, intake, sums }
     }
 
     fn intake(&self, view: &ClusterView, replica: &Replica, is_whole: bool) -> Intake {
@@ -164,13 +165,38 @@ impl MoveTracker {
     }
 }
 
+/// Returns the Merkle sums of this node's replicas that a recovery is merging.
+fn merging_sums(
+    view: &ClusterView,
+    replica: &Replica,
+    lost: &[LostReplica],
+) -> BTreeMap<Partition, u64> {
+    let Some(formed) = &view.formed else { return BTreeMap::new() };
+    let (document, merkle) = (formed.ring.document(), replica.merkle());
+    let sum = |partition: Partition| {
+        let subtree = Subtree { depth: partition.k, index: partition.index };
+        match lost.iter().any(|replica| replica.partition == partition) {
+            // Lost ranges cannot be verified. A wrong sum matches no other, unless it is empty.
+            true => Some(merkle.tree().sum(subtree)).filter(|sum| *sum != 0),
+            false => merkle.sum(subtree),
+        }
+    };
+    let entries = Partition::all(document.partition_bits).zip(&document.table);
+    let merging = entries.filter(|(_, entry)| {
+        entry.resize == Some(Resize::Recovering) && entry.contains_node(view.me)
+    });
+    merging.filter_map(|(partition, _)| Some((partition, sum(partition)?))).collect()
+}
+
 pub fn encode_report(report: &MoveReport) -> Vec<u8> {
-    postcard::to_vec(&(report, &report.intake)).expect("numbers and text always encode")
+    postcard::to_vec(&(report, &report.intake, &report.sums))
+        .expect("numbers and text always encode")
 }
 
 pub fn decode_report(bytes: &[u8]) -> Option<MoveReport> {
     let (report, rest) = postcard::take_from_bytes(bytes).ok()?;
-    Some(MoveReport { intake: postcard::from_bytes(rest).unwrap_or_default(), ..report })
+    let (intake, sums) = postcard::from_bytes(rest).unwrap_or_default();
+    Some(MoveReport { intake, sums, ..report })
 }
 
 /// Returns this node's replicas that must be rebuilt: those whose tenure began no later than

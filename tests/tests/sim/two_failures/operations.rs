@@ -305,6 +305,42 @@ fn plan_whose_data_does_not_fit_is_refused() {
     });
 }
 
+#[test]
+#[ignore = "long simulation: tests/run slow"]
+fn corrupted_survivor_with_writes_of_its_own_is_not_dropped_unasked() {
+    run(async {
+        let settings = [SETTINGS, &["handoff.hints_max_age=1s", "repair.interval=1h"]].concat();
+        let mut world = World::new(1, TWO_SITES, &settings).await;
+        world.write(0, KEYS, "w=all").await;
+        let lost = [3, 4, 5].map(|host| world.sim.node_id(host));
+        let request = json!({"lost": futures_util::future::join_all(lost).await});
+        for host in [0, 2] {
+            world.sim.crash(host, Crash::KeepAll).await;
+        }
+        sleep(DETECTION).await;
+        world.write(1, 100, "w=quorum&sloppy=false").await;
+        assert_eq!(world.expected.len() as u64, KEYS + 100);
+        world.inject((Fault::LostSite, 3)).await;
+        sleep(DETECTION).await;
+        // Host 1 finds the corruption when it is first asked for its data.
+        world.sim.cut_only([(0, 1), (1, 0), (2, 1), (1, 2)].into());
+        [0, 2].into_iter().for_each(|host| world.sim.start(host));
+        sleep(DETECTION).await;
+        world.sim.heal();
+        assert_eq!(world.recover(0, request).await.0, 200);
+        world.corrupt_throughout(1);
+        let status = world.watch().await;
+        let advice = status.next.expect("advice").to_string();
+        assert!(
+            advice.starts_with("corruption on") && advice.ends_with("--accept-loss"),
+            "{advice}"
+        );
+        world.expected.retain(|key| *key < KEYS);
+        follow_advice(&mut world).await;
+        world.assert_readable(0, "all").await;
+    });
+}
+
 /// Asserts that the simulation fails with one of the `symptoms` once the bug is planted.
 fn assert_found(bug: Bug, case: (Kind, Shortage), symptoms: &[&str]) {
     let outcome = std::panic::catch_unwind(|| run(overcome(1, case, Planted::bug(bug))));

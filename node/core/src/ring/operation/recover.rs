@@ -263,10 +263,11 @@ pub fn is_merge_stuck(document: &Document, replicas: &ReplicaHealth) -> bool {
         let holders = || entry.holders().map(|(_, holder)| holder);
         let is_corrupted = |holder| replicas.is_corrupted(partition, holder);
         let is_away = |holder| !replicas.is_intact(partition, holder) && !is_corrupted(holder);
+        let mut corrupted = holders().filter(|holder| is_corrupted(*holder));
+        let can_restart = corrupted.all(|holder| replicas.has_twin(partition, holder.node))
+            && restarted(document, entry, is_corrupted, document.epoch + 1).is_some();
         holders().any(is_away)
-            || (holders().any(is_corrupted)
-                && !holders().all(is_corrupted)
-                && restarted(document, entry, is_corrupted, document.epoch + 1).is_none())
+            || (holders().any(is_corrupted) && !holders().all(is_corrupted) && !can_restart)
     })
 }
 

@@ -23,9 +23,13 @@ pub struct MoveReport {
     pub copied: Vec<CopiedReplica>,
     /// The node's own replicas that are incomplete and must be rebuilt.
     pub lost: Vec<LostReplica>,
-    /// Follows the other fields on the wire, where version 0.9 neither sends nor reads it.
+    /// This and `sums` follow the others on the wire. Version 0.9 neither sends nor reads them.
     #[serde(skip)]
     pub intake: Intake,
+    /// The Merkle sums of the replicas that a recovery is merging. That of a corrupted replica still
+    /// covers what it has lost.
+    #[serde(skip)]
+    pub sums: BTreeMap<Partition, u64>,
 }
 
 /// How well a node can receive replicas. No proof depends on it.
@@ -89,6 +93,8 @@ pub struct ReplicaHealth {
     lost: BTreeSet<(NodeId, LostReplica)>,
     /// Nodes that serve, so that any loss of theirs is due to corruption.
     serving: BTreeSet<NodeId>,
+    /// Damaged replicas that held exactly what an intact one holds.
+    with_twin: BTreeSet<(NodeId, Partition)>,
     without_room: BTreeSet<NodeId>,
 }
 
@@ -124,6 +130,7 @@ impl ReplicaHealth {
         Self {
             unusable: document.members.keys().copied().filter(is_unusable).collect(),
             lost,
+            with_twin: with_twin(reports),
             serving: document.members.keys().copied().filter(is_serving).collect(),
             without_room: full.map(|(node, _)| *node).collect(),
         }
@@ -144,9 +151,29 @@ impl ReplicaHealth {
         self.serving.contains(&holder.node) && !self.is_intact(partition, holder)
     }
 
+    /// Whether the node's damaged replica held nothing that an intact one lacks, during a recovery.
+    pub fn has_twin(&self, partition: Partition, node: NodeId) -> bool {
+        self.with_twin.contains(&(node, partition))
+    }
+
     /// Whether the node has lost data of the partition, in any tenure.
     pub fn is_damaged(&self, partition: Partition, node: NodeId) -> bool {
         let tenure = |since| (node, LostReplica { partition, since });
         self.lost.range(tenure(0)..=tenure(u64::MAX)).next().is_some()
     }
+}
+
+fn with_twin(reports: &BTreeMap<NodeId, MoveReport>) -> BTreeSet<(NodeId, Partition)> {
+    let (mut intact, mut damaged) = (BTreeSet::new(), Vec::new());
+    for (node, report) in reports {
+        let lost = BTreeSet::from_iter(report.lost.iter().map(|replica| replica.partition));
+        for (partition, sum) in &report.sums {
+            match lost.contains(partition) {
+                true => damaged.push((*node, *partition, *sum)),
+                false => _ = intact.insert((*partition, *sum)),
+            }
+        }
+    }
+    damaged.retain(|(_, partition, sum)| intact.contains(&(*partition, *sum)));
+    damaged.into_iter().map(|(node, partition, _)| (node, partition)).collect()
 }

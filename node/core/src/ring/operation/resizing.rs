@@ -6,7 +6,8 @@
 //! gains a slot has no room for it.
 //!
 //! The merge of a recovery cannot be reverted. If a holder turns out to be corrupted, the merge
-//! starts over with that holder in a new tenure, in which it keeps what it can still read.
+//! starts over with that holder in a new tenure, in which it drops its lost ranges. A write may be on
+//! only one survivor, so that is done unasked only if an intact holder has exactly the same data.
 
 use std::collections::BTreeMap;
 
@@ -102,14 +103,14 @@ pub(super) struct Resizer<'a> {
 }
 
 impl Resizer<'_> {
-    /// Returns the entry of `epoch` if the merge of a recovery must start over. The renewed holders
-    /// forget which ranges they have lost, so all others must have reported an intact replica.
+    /// Returns the entry of `epoch` if the merge of a recovery must start over, and loses nothing.
     pub fn restart(&self, record: &MoveRecord, epoch: u64) -> Option<PartitionEntry> {
         let (partition, entry) = (record.partition, self.document.entry(record.partition)?);
         let is_corrupted = |holder: Holder<_>| self.replicas.is_corrupted(partition, holder);
         let is_known = |(_, holder): (_, Holder<_>)| {
             self.reports.get(&holder.node).is_some_and(|report| report.fenced >= entry.version)
-                && (is_corrupted(holder) || self.replicas.is_intact(partition, holder))
+                && (self.replicas.is_intact(partition, holder)
+                    || (is_corrupted(holder) && self.replicas.has_twin(partition, holder.node)))
         };
         let applies = record.stage == MoveStage::Moving
             && entry.holders().all(is_known)

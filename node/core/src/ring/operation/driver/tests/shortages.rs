@@ -94,13 +94,14 @@ fn shortfall_counts_what_a_node_gains() {
 }
 
 #[test]
-fn merge_of_a_recovery_starts_over_while_an_old_holder_is_intact() {
+fn merge_of_a_recovery_starts_over_only_if_an_intact_holder_has_the_same_data() {
     let mut document = recover(&upgraded(multi_dc_cluster(6, 2, 3)), &[1, 3, 5]).unwrap();
     let partition = Partition { k: document.partition_bits, index: 0 };
     let lost = LostReplica { partition, since: 1 };
     let corrupting = |numbers: &'static [u8]| {
         move |id, report: &mut MoveReport| {
             report.lost.extend(numbers.iter().any(|number| node(*number) == id).then_some(lost));
+            report.sums.insert(partition, 7);
         }
     };
     assert_eq!(step(&document, corrupting(&[0, 2, 4])), None, "nothing could restore the ranges");
@@ -110,9 +111,17 @@ fn merge_of_a_recovery_starts_over_while_an_old_holder_is_intact() {
     assert!(check_child(&document, &SealedDocument::new(forged)).is_err());
 
     let mut reported = reports(&document, &[]);
-    reported.get_mut(&node(2)).unwrap().lost.push(lost);
-    let replicas = ReplicaHealth::new(&document, &reported, |_| MemberHealth::Up);
-    assert!(!is_merge_stuck(&document, &replicas));
+    let is_stuck = |reported: &BTreeMap<NodeId, MoveReport>| {
+        is_merge_stuck(&document, &ReplicaHealth::new(&document, reported, |_| MemberHealth::Up))
+    };
+    reported.iter_mut().for_each(|(id, report)| corrupting(&[2])(*id, report));
+    assert!(!is_stuck(&reported));
+    let differing = |id, report: &mut MoveReport| {
+        corrupting(&[2])(id, report);
+        report.sums.insert(partition, 7 + u64::from(id == node(2)));
+    };
+    reported.iter_mut().for_each(|(id, report)| differing(*id, report));
+    assert!(is_stuck(&reported) && step(&document, differing).is_none(), "it may hold more");
     let PlannedOperation::Child(child) =
         plan_rebuild(&document, "b", node(2), &BTreeSet::from([partition])).unwrap()
     else {
