@@ -207,9 +207,14 @@ fn target_without_room(status: &Status) -> Option<Advice> {
 fn recreate(status: &Status, node: NodeId, lead: &str, command: String) -> Advice {
     let Some(loss) = status.losses.get(&node) else { return run(lead, command) };
     if loss.acceptable().next().is_none() {
+        let is_up = |id: &&NodeId| status.members().any(|n| n.id == **id && n.liveness.is_up());
+        let bring_back = match &Vec::from_iter(loss.nodes.iter().filter(|id| !is_up(id)))[..] {
+            [] => String::new(),
+            down => format!("bring back {}; ", nodes(down.iter().copied())),
+        };
         return say(format!(
-            "no intact replica is left of {}: bring back {}; if a volume is only corrupted, stop \
-             its node and keep the rest with `kvasir recover --quarantine --accept-loss DIR`; \
+            "no intact replica is left of {}, on {}: {bring_back}if a volume is only corrupted, \
+             stop its node and keep the rest with `kvasir recover --quarantine --accept-loss DIR`; \
              {LOST_MAJORITY}",
             named("partition", &loss.no_replica),
             nodes(&loss.nodes),

@@ -309,26 +309,27 @@ fn plan_whose_data_does_not_fit_is_refused() {
 #[ignore = "long simulation: tests/run slow"]
 fn corrupted_survivor_with_writes_of_its_own_is_not_dropped_unasked() {
     run(async {
-        let settings = [SETTINGS, &["handoff.hints_max_age=1s", "repair.interval=1h"]].concat();
+        let settings = [SETTINGS, &["handoff.hints_max_age=1s"]].concat();
         let mut world = World::new(1, TWO_SITES, &settings).await;
         world.write(0, KEYS, "w=all").await;
-        let lost = [3, 4, 5].map(|host| world.sim.node_id(host));
-        let request = json!({"lost": futures_util::future::join_all(lost).await});
-        for host in [0, 2] {
-            world.sim.crash(host, Crash::KeepAll).await;
+        let request = json!({"lost": world.ids(3..6).await});
+        for host in 0..3 {
+            let pause = Some(json!({"action": "pause"}));
+            let paused = world.sim.admin(host, Method::POST, "/v1/repair", pause).await;
+            assert_eq!(paused.expect("a response").status, 202);
         }
+        // These writes reach a single survivor.
+        world.split_at(2);
         sleep(DETECTION).await;
-        world.write(1, 100, "w=quorum&sloppy=false").await;
+        world.write(3, 100, "sloppy=false").await;
         assert_eq!(world.expected.len() as u64, KEYS + 100);
         world.inject((Fault::LostSite, 3)).await;
         sleep(DETECTION).await;
-        // Host 1 finds the corruption when it is first asked for its data.
-        world.sim.cut_only([(0, 1), (1, 0), (2, 1), (1, 2)].into());
-        [0, 2].into_iter().for_each(|host| world.sim.start(host));
-        sleep(DETECTION).await;
         world.sim.heal();
-        assert_eq!(world.recover(0, request).await.0, 200);
-        world.corrupt_throughout(1);
+        sleep(DETECTION).await;
+        world.corrupt_throughout(2);
+        let (code, plan) = world.recover(0, request).await;
+        assert_eq!(code, 200, "{plan}");
         let status = world.watch().await;
         let advice = status.next.expect("advice").to_string();
         assert!(
@@ -353,7 +354,11 @@ fn assert_found(bug: Bug, case: (Kind, Shortage), symptoms: &[&str]) {
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn planted_bugs_are_found() {
-    assert_found(Bug::MergeAwaitsCorrupted, (Recover, Corruption), &["the advice leads nowhere"]);
+    assert_found(
+        Bug::MergeAwaitsCorrupted,
+        (Recover, Corruption),
+        &["leads nowhere", "ring recover"],
+    );
     assert_found(Bug::DocumentNeedsFreeSpace, (Leave, FullDisk), &["a ready node does not answer"]);
     assert_found(Bug::FillTarget, (Replicas, SmallVolume), &["writes fail", "without a reason"]);
     assert_found(Bug::UndoRebalances, (Cancel, SmallVolume), &["the way back moves data"]);

@@ -19,12 +19,12 @@ use super::{DETECTION, TWO_SITES};
 const NO_REPAIR: &[&str] = &["repair.enabled=false", "handoff.hints_max_age=1s"];
 
 impl World {
-    async fn ids(&self, hosts: Range<usize>) -> Vec<NodeId> {
+    pub async fn ids(&self, hosts: Range<usize>) -> Vec<NodeId> {
         futures_util::future::join_all(hosts.map(|host| self.sim.node_id(host))).await
     }
 
     /// Cuts the links between the hosts below `first` and the others.
-    fn split_at(&self, first: usize) {
+    pub fn split_at(&self, first: usize) {
         let links = (0..first).flat_map(|near| {
             (first..self.sites.len()).flat_map(move |far| [(near, far), (far, near)])
         });
