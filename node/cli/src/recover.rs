@@ -106,7 +106,8 @@ fn to_failure(error: &SalvageError) -> Failure {
 }
 
 fn format_report(store: &Path, salvaged: &Salvaged) -> String {
-    if salvaged.damages.is_empty() && salvaged.missing == 0 && salvaged.lost_ranges == 0 {
+    let ranges = salvaged.lost_ranges + salvaged.accepted_ranges;
+    if salvaged.damages.is_empty() && salvaged.missing == 0 && ranges == 0 {
         return format!("{}: no corruption found", store.display());
     }
     let mut lines: Vec<String> =
@@ -116,6 +117,13 @@ fn format_report(store: &Path, salvaged: &Salvaged) -> String {
         "commit log records kept: {}, missing: {}",
         salvaged.records, salvaged.missing
     ));
+    if salvaged.accepted_ranges > 0 {
+        lines.push(format!(
+            "{}: gave up {} lost key ranges: keys there may be missing or have older values",
+            store.display(),
+            salvaged.accepted_ranges
+        ));
+    }
     lines.push(match salvaged.lost_ranges {
         0 => "nothing is marked as lost".to_string(),
         ranges => format!(
@@ -123,4 +131,16 @@ fn format_report(store: &Path, salvaged: &Salvaged) -> String {
         ),
     });
     lines.join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn report_names_the_ranges_that_were_given_up() {
+        let salvaged = Salvaged { accepted_ranges: 2, ..Salvaged::default() };
+        let report = format_report(Path::new("store"), &salvaged);
+        assert!(report.contains("store: gave up 2 lost key ranges"), "{report}");
+    }
 }

@@ -54,6 +54,8 @@ pub struct Salvaged {
     pub missing: u64,
     /// Number of key ranges marked as lost afterwards.
     pub lost_ranges: u64,
+    /// Number of key ranges that were marked as lost before, and whose loss was accepted.
+    pub accepted_ranges: u64,
 }
 
 /// The corruption that recovery skipped in salvage mode, for the caller to handle.
@@ -80,6 +82,7 @@ pub fn salvage(
     let engine =
         recovery::open(options, disk.clone(), maintenance.clone(), observer, Some(&mut findings))?;
     let set_aside = set_aside(&*disk, dir, &findings.damages)?;
+    let accepted_ranges = if accept_loss { engine.lost_ranges().len() as u64 } else { 0 };
     mark_lost(&engine, &findings, accept_loss)?;
     if accept_loss {
         revert_broken_values(&engine, &maintenance)?;
@@ -99,6 +102,7 @@ pub fn salvage(
         records: engine.recovery.replayed_records,
         missing: findings.missing,
         lost_ranges,
+        accepted_ranges,
     })
 }
 

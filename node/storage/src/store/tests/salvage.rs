@@ -92,6 +92,8 @@ fn lost_range_is_cleared_by_drop_or_accepted_loss() {
     bad.flip_bit(path, 60, 1);
     let disk = bad.image(Crash::KeepAll, 0);
     assert_eq!(salvage(dir(), Arc::new(disk.clone()), false).unwrap().missing, 1);
+    let marked = Arc::new(disk.image(Crash::KeepAll, 0));
+    assert_eq!(salvage(dir(), marked, true).unwrap().accepted_ranges, 1);
     let (store, jobs) = reopen(&disk);
     let dropped = store.drop_range(&TableKey::first_of(0), None, Durability::Group);
     while jobs.run_all() > 0 {}
