@@ -15,6 +15,7 @@
 //! - A segment is synced before the next one is created.
 //! - After a failed sync, nothing is ever acknowledged or written again.
 //! - On a full disk the batch is kept, and retried after truncating the file to where it began.
+//!   That ends once a flush has made its records durable in tables.
 
 pub(crate) mod patch;
 pub(crate) mod record;

@@ -87,7 +87,13 @@ impl Segment {
             true => self.file.append_before_sync(&batch.bytes),
             false => self.file.append(&batch.bytes),
         };
-        appended.map_err(failed("append"))?;
+        if let Err(failure) = appended.map_err(failed("append")) {
+            if failure.is_full() && self.file.cut(self.length).is_ok() {
+                // The flush that makes this batch unnecessary may need the space of its first part.
+                self.filled = self.length;
+            }
+            return Err(failure);
+        }
         self.half_written = false;
         self.length += batch.bytes.len() as u64;
         self.last = batch.last;
@@ -124,6 +130,11 @@ impl Segment {
 
     pub(super) fn closed(&self) -> ClosedSegment {
         ClosedSegment { id: self.id, last: self.last, bytes: self.length }
+    }
+
+    /// Whether the last append has failed.
+    pub(super) fn is_half_written(&self) -> bool {
+        self.half_written
     }
 
     pub(super) fn id(&self) -> u64 {

@@ -2,9 +2,10 @@
 
 use super::segment::Segment;
 use super::waiting::WakeList;
-use super::{ClosedSegment, Log, LogBuffer, WRITE_THRESHOLD_BYTES};
+use super::{ClosedSegment, Log, LogBuffer, WRITE_THRESHOLD_BYTES, sync_failure};
 use crate::error::IoFailure;
 use crate::locks::lock;
+use std::io::ErrorKind;
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 
@@ -171,18 +172,21 @@ impl Log {
                 self.release(0);
             }
             if writer.segment.is_none() {
-                let (id, first) = (batch.segment, batch.first);
-                let created =
-                    Segment::create(&*self.disk, &self.dir, id, first, self.segment_bytes)?;
+                let created = self.create_segment(batch)?;
                 self.metrics.syncs.add(1);
                 self.metrics.bytes_on_disk.add(created.length());
                 writer.segment = Some(created);
             }
             if let Some(segment) = &mut writer.segment {
-                segment.append(batch, sync)?;
-                self.metrics.batches.add(1);
-                self.metrics.bytes_written.add(batch.bytes.len() as u64);
-                self.metrics.bytes_on_disk.add(batch.bytes.len() as u64);
+                // A batch that did not fit may never fit, and is not needed once it is in tables. A
+                // flush ends where a segment does, so the rest of this segment is skipped too.
+                let is_flushed = batch.last <= self.flushed.load(Ordering::Acquire);
+                if !(is_flushed && segment.is_half_written()) {
+                    segment.append(batch, sync)?;
+                    self.metrics.batches.add(1);
+                    self.metrics.bytes_written.add(batch.bytes.len() as u64);
+                    self.metrics.bytes_on_disk.add(batch.bytes.len() as u64);
+                }
                 writer.written = batch.last;
             }
             recycled = batches.remove(0).bytes;
@@ -197,6 +201,22 @@ impl Log {
             lock(&self.buffer).recycled = recycled;
         }
         Ok(())
+    }
+
+    /// Creates the segment that begins with `batch`.
+    fn create_segment(&self, batch: &Batch) -> Result<Segment, IoFailure> {
+        let create = || {
+            Segment::create(&*self.disk, &self.dir, batch.segment, batch.first, self.segment_bytes)
+        };
+        match create() {
+            Err(failure) if failure.kind == ErrorKind::StorageFull => {
+                // The space of a segment that was just removed may be free only after this.
+                let synced = self.disk.sync_dir(&self.dir);
+                synced.map_err(|error| sync_failure(&self.dir, "sync the directory", &error))?;
+                create()
+            }
+            created => created,
+        }
     }
 
     /// Advances the written and synced positions, and returns the wakers that waited for them.

@@ -129,3 +129,32 @@ fn level0_that_cannot_be_merged_asks_for_room_until_there_is_some() {
     pass_second(&rig, 1);
     assert!(!rig.store.lacks_room() && rig.store.stats().tables_by_level[0] < 2);
 }
+
+#[test]
+fn write_that_exceeds_the_share_of_the_log_blocks_nothing_after_its_flush() {
+    let (base, large) = (full_store(), vec![7; RESERVE as usize * 5 / 8]);
+    base.disk.set_capacity(None);
+    base.put(0, &vec![6; large.len()]).unwrap();
+    base.flush();
+    base.erase(3).unwrap();
+    for calls in (0..20).chain([1_000_000]) {
+        let rig = open(base.disk.image(Crash::KeepAll, 0));
+        rig.disk.use_up_space();
+        rig.store.set_room(FULL);
+        rig.erase(1).unwrap();
+        let put = Change::Put(large.clone().into());
+        let applied = rig.store.update(&key(0), Durability::Group, |_| (put, ()));
+        drop(rig.run_until_ready(applied).unwrap());
+        (1..4).for_each(|second| pass_second(&rig, second));
+        assert_eq!(rig.store.refusing(), None);
+        rig.disk.sync_dir(&Path::new(DIR).join("tables")).unwrap();
+        rig.disk.stop_after(calls);
+        let is_erased = rig.erase(2).is_ok();
+        assert!(is_erased || calls < 20, "{calls}");
+        let crash = [Crash::DropAll, Crash::Subset(512), Crash::Torn(512)][calls as usize % 3];
+        let reopened = open(rig.disk.image(crash, calls));
+        assert_eq!(reopened.get(0).unwrap().unwrap(), large);
+        assert_eq!(reopened.get(1).unwrap(), None);
+        assert!(!is_erased || reopened.get(2).unwrap().is_none(), "{calls}");
+    }
+}
