@@ -60,7 +60,8 @@ struct Reserve {
     /// The file's length after its header, or `None` if there is no file of ours.
     held: Option<u64>,
     target: u64,
-    /// What running flushes and compactions have drawn. They give it back when they end.
+    /// What flushes and compactions have drawn since a log segment was last removed. Until then, the
+    /// data of a flush takes space twice, which must not stop the log.
     lent_to_tables: u64,
 }
 
@@ -121,6 +122,13 @@ impl Volume {
         self.0.held.load(Relaxed)
     }
 
+    /// Returns the bytes that a commit log may still take from the reserve.
+    pub fn log_bytes_left(&self) -> u64 {
+        let (held, missing) = (self.reserved_bytes(), self.0.missing.load(Relaxed));
+        Reserve { held: Some(held), target: held + missing, lent_to_tables: 0 }
+            .available(Purpose::Log)
+    }
+
     /// Whether a write has found the disk full since the last [`Self::replenish`].
     pub fn is_drawn_on(&self) -> bool {
         self.0.is_drawn_on.load(Relaxed)
@@ -138,7 +146,7 @@ impl Volume {
     fn take_back(&self, path: &Path) {
         if self.0.is_short() {
             self.0.change(|reserve| {
-                if self.purpose(path) != Purpose::SmallFile {
+                if self.purpose(path) == Purpose::Log {
                     reserve.lent_to_tables = 0;
                 }
                 self.0.grow(reserve);
@@ -374,6 +382,17 @@ mod tests {
         volume.remove(Path::new("d/tables/a")).unwrap();
         volume.sync_dir(Path::new("d/tables")).unwrap();
         assert_eq!(volume.reserved_bytes(), RESERVE / 2);
+    }
+
+    #[test]
+    fn log_keeps_its_part_until_the_segment_of_a_flush_is_removed() {
+        let (_, volume) = full_volume();
+        let write = |path, bytes| volume.create(Path::new(path))?.append(&vec![1; bytes]);
+        write("d/log/a", 10_000).unwrap();
+        write("d/tables/a", 10_000).unwrap();
+        write("d/tables/checkpoint", 0).unwrap();
+        volume.remove(Path::new("d/tables/checkpoint")).unwrap();
+        assert!(write("d/log/b", 3_000).is_ok());
     }
 
     #[test]

@@ -4,18 +4,20 @@ use std::ops::Range;
 use std::path::Path;
 use std::time::Duration;
 
+use bytes::Bytes;
 use hyper::Method;
 use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::Crash;
 use kvasir_storage::{Disk, Space};
 use kvasir_tests::load::http::{HttpRequest, HttpResponse};
+use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{Sim, run};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::sim::database::sleep_secs;
+use crate::sim::database::{Database, sleep_secs};
 
 const VOLUME_BYTES: u64 = 24 << 20;
 const RESERVE_BYTES: f64 = (VOLUME_BYTES / 8) as f64;
@@ -35,7 +37,11 @@ async fn send(sim: &Sim, host: usize, method: Method, path: &str, body: Vec<u8>)
 
 /// Returns a value that does not compress.
 fn value(number: u64) -> Vec<u8> {
-    let mut value = vec![0; 10_000];
+    value_of(10_000, number)
+}
+
+fn value_of(bytes: usize, number: u64) -> Vec<u8> {
+    let mut value = vec![0; bytes];
     SmallRng::seed_from_u64(number).fill_bytes(&mut value);
     value
 }
@@ -197,5 +203,99 @@ fn only_replica_reports_its_full_disk() {
         sleep_secs(2).await;
         let refused = send(&sim, 0, Method::PUT, &path(0), value(0)).await;
         assert_eq!(refused.status, 507, "{}", refused.text());
+    });
+}
+
+/// A file system soon frees a removed file by itself, whereas the simulated disk waits for a sync.
+fn commit_journal_regularly(sim: &Sim) {
+    let disk = sim.disk(0).clone();
+    tokio::spawn(async move {
+        loop {
+            disk.sync_dir(Path::new("data/store/tables")).expect("a directory");
+            sleep(Duration::from_millis(20)).await;
+        }
+    });
+}
+
+/// Returns one node with Redis strings of these sizes, `k0` and so on, and without a free byte.
+async fn full_database(sizes: &[usize]) -> Database {
+    let mut sim = Sim::new(7, 1, &[]);
+    sim.redis = true;
+    sim.disk(0).set_capacity(Some(VOLUME_BYTES));
+    sim.form(1).await;
+    commit_journal_regularly(&sim);
+    for (number, bytes) in sizes.iter().enumerate() {
+        let (key, value) = (format!("k{number}"), value_of(*bytes, number as u64));
+        let set = [vec![Bytes::from("SET"), key.into(), value.into()]];
+        let replies = sim.redis_client(Duration::from_secs(20)).send("n0:6379", &set).await;
+        assert!(matches!(replies.as_deref(), Ok([Reply::Simple(_)])), "{replies:?}");
+        sleep(Duration::from_millis(100)).await;
+    }
+    // This write closes the log segment of the last string, whose space would be freed later.
+    assert_eq!(send(&sim, 0, Method::PUT, &path(0), value(0)).await.status, 204);
+    for _ in 0..2 {
+        sleep_secs(3).await;
+        let Space { free, .. } = sim.disk(0).space(Path::new("")).expect("a disk");
+        sim.disk(0).plant(Path::new(&format!("data/other{free}")), &vec![0; free as usize]);
+    }
+    sleep_secs(2).await;
+    Database(sim)
+}
+
+#[test]
+fn pipelined_dels_of_large_strings_take_turns_on_a_full_disk() {
+    run(async {
+        let database = full_database(&[600_000; 20]).await;
+        assert_eq!(database.for_each_number(0, 20, "DEL k#").await, ["1"; 20]);
+        sleep_secs(5).await;
+        assert_eq!(database.command(0, "SET new value").await, "OK");
+    });
+}
+
+#[test]
+fn del_that_can_never_fit_changes_nothing_and_names_a_way_out() {
+    run(async {
+        let database = full_database(&[5_000_000, 10]).await;
+        let refused = database.command(0, "DEL k0").await;
+        assert!(refused.starts_with("-MISCONF") && refused.contains("?w=quorum"), "{refused}");
+        assert_eq!(database.command(0, "STRLEN k0").await, "5000000");
+        assert_eq!(database.command(0, "DEL k1").await, "1");
+        let deleted = database.http(0, Method::DELETE, "/v1/kv/redis-0/k0?w=quorum", "").await;
+        assert_eq!(deleted.status, 204, "{}", deleted.text());
+        sleep_secs(5).await;
+        assert_eq!(database.command(0, "SET new value").await, "OK");
+    });
+}
+
+#[test]
+fn clear_of_a_few_large_values_frees_their_space_at_once() {
+    run(async {
+        let mut sim = Sim::new(7, 1, &["http.value_max_bytes=2MiB"]);
+        sim.disk(0).set_capacity(Some(VOLUME_BYTES));
+        sim.form(1).await;
+        commit_journal_regularly(&sim);
+        let put = async |number| {
+            let path = format!("/v1/kv/b/k{number}");
+            send(&sim, 0, Method::PUT, &path, value_of(2_000_000, number)).await.status
+        };
+        for number in 0..12 {
+            put(number).await;
+            sleep_secs(2).await;
+        }
+        assert_eq!((put(12).await, sim.metric(0, "kvasir_disk_full").await), (507, 0.0));
+        assert_eq!(send(&sim, 0, Method::POST, "/v1/buckets/b/clear", vec![]).await.status, 200);
+        sleep_secs(10).await;
+        assert_eq!(put(12).await, 204);
+    });
+}
+
+#[test]
+fn flushdb_removes_a_string_that_is_too_large_for_del() {
+    run(async {
+        let database = full_database(&[5_000_000, 10]).await;
+        assert_eq!(database.command(0, "FLUSHDB").await, "OK");
+        sleep_secs(10).await;
+        assert_eq!(database.command(0, "EXISTS k0 k1").await, "0");
+        assert_eq!(database.command(0, "SET new value").await, "OK");
     });
 }

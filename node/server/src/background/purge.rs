@@ -12,8 +12,6 @@ use kvasir_storage::Change;
 use crate::replica::{LocalError, Replica};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Flush the memtable after this many erasures, since compaction frees space only for flushed ones.
-const FLUSH_AFTER_ERASURES: u64 = 1_000;
 
 pub async fn run(replica: Arc<Replica>) {
     // The epoch of the last clear that is fully purged. If a partition's usage counters do not name
@@ -37,7 +35,8 @@ pub async fn run(replica: Arc<Replica>) {
         if !failed {
             purged_epoch = clears.latest();
         }
-        if erased >= FLUSH_AFTER_ERASURES {
+        // Compaction frees space only for flushed erasures, and even one may free a large value.
+        if erased > 0 {
             tracing::info!(records = erased, "erased the records of cleared buckets");
             drop(replica.store().flush());
         }

@@ -43,7 +43,11 @@ async fn measure(control: &Control) {
     control.disk_free.set(space.map(|space| space.free));
     reserve.set_blocked(store.refusing().is_some() || store.lacks_room());
     if let Some(space) = space {
+        reserve.set_unflushed(store.stats().memtable_bytes);
         reserve.update(space);
+    }
+    if reserve.take_is_room_awaited() && store.refusing().is_none() {
+        drop(store.flush());
     }
     let room = Room { bytes: reserve.room(), only_deletes: reserve.is_low() };
     store.set_room(room);

@@ -7,8 +7,10 @@
 //!
 //! Deletes miss the items that a blocking pop has taken, which go back if its client leaves. So they
 //! are followed by a wait for those pops, and repeated if any items went back. An item can escape
-//! every pass, so if items keep going back, the cluster document takes the clear over.
+//! every pass, so if items keep going back, the cluster document takes the clear over. It also
+//! does if a delete finds the disks full.
 
+use std::cell::OnceCell;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -78,6 +80,7 @@ pub async fn step<E>(
             unconfirmed: unconfirmed.ok_or(ClearError::Unconfirmed)?,
         })
     };
+    let mut counted = 0;
     if from.is_none() {
         let counts =
             coordinator.usage(UsageQuery::Buckets(vec![bucket.clone()]), short_deadline()).await?;
@@ -86,12 +89,22 @@ pub async fn step<E>(
         if !is_small && can_record().await {
             return record(usage.keys, deadline).await;
         }
+        counted = usage.keys;
     }
     let (bucket, mut keys, mut passes) = (&Bytes::copy_from_slice(name), 0, 0);
     let mut list_deadline = deadline;
     loop {
         let (began, start) = (Instant::now(), (from.unwrap_or(0), list_deadline));
-        let page = delete_page(coordinator, bucket, start, (timeout, &check_timely)).await?;
+        let page = match delete_page(coordinator, bucket, start, (timeout, &check_timely)).await {
+            Err(error @ RequestError::DiskFull { .. }) if can_record().await => {
+                let recorded = record(counted.max(keys), Instant::now() + timeout).await;
+                return recorded.map_err(|failure| match failure {
+                    ClearError::Document(_) => error.into_atomic_error(true).into(),
+                    other => other,
+                });
+            }
+            page => page?,
+        };
         (keys, passes) = (keys + page.keys, passes + 1);
         if coordinator.await_pops(bucket, began, timeout).await {
             return Ok(ClearProgress { keys, ..page });
@@ -136,7 +149,12 @@ async fn delete_page(
 ) -> Result<ClearProgress, RequestError> {
     let page =
         coordinator.list(ListRequest::keys(bucket.clone(), from, PAGE_KEYS, deadline)).await?;
+    // After a full disk, the deletes under way must end, or they could remove later writes.
+    let disk_full = OnceCell::new();
     let deleted = run_concurrently(page.keys, async |listed| {
+        if disk_full.get().is_some() {
+            return Ok(());
+        }
         let deadline = Instant::now() + timeout;
         check_timely()?;
         let request = DeleteRequest {
@@ -150,8 +168,15 @@ async fn delete_page(
             durability: None,
             deadline,
         };
-        coordinator.delete(request).await
+        match coordinator.delete(request).await {
+            Err(error @ RequestError::DiskFull { .. }) => _ = disk_full.set(error),
+            deleted => _ = deleted?,
+        }
+        Ok::<_, RequestError>(())
     });
     let keys = deleted.try_fold(0, async |keys, _| Ok::<_, RequestError>(keys + 1)).await?;
-    Ok(ClearProgress { keys, next: page.next_hash, unconfirmed: Vec::new() })
+    match disk_full.get() {
+        Some(error) => Err(error.clone()),
+        None => Ok(ClearProgress { keys, next: page.next_hash, unconfirmed: Vec::new() }),
+    }
 }

@@ -4,14 +4,16 @@
 //! stored on disk, so that a restarted node cannot break a promise.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::atomic::{Promises, VoteRejection};
 use kvasir_core::version::{Ballot, Record, SiblingSet};
 use kvasir_storage::{Applied, Durability, OpenError, Stored, TableKey};
+use tokio::time::Instant;
 
 use super::cached::{CachedKey, OldRecord};
-use super::disk_space::adds_data;
+use super::disk_space::{IfNoRoom, adds_data};
 use super::error::LocalError;
 use super::local::{Replica, into_edit, merge_into};
 use super::lookup::LocalRecord;
@@ -24,6 +26,8 @@ pub const FILE: &str = "rounds";
 /// Size of the promise table. A round is retried if eight keys of its set, which usually takes
 /// thousands of keys, evict its promise before its accept arrives.
 const PROMISE_SLOTS: usize = 1 << 15;
+/// How long an accept waits on a full disk for the flush of earlier ones.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(3);
 
 /// The Paxos acceptor; one per process.
 pub struct Acceptor {
@@ -84,6 +88,29 @@ impl Acceptor {
         let is_costly = self.replica.is_costly_to_merge(key, &proposal);
         // A large collection is proposed in its committed form, which is close to the local one.
         let set = if proposal.is_large() { proposal.into_open() } else { proposal };
+        let (mut deadline, mut bytes) = (None, 0);
+        loop {
+            match self.try_accept(key, (set.clone(), is_costly), generation).await {
+                Ok(Applied { out: None, durable }) => return Ok(Applied { out: (), durable }),
+                Ok(Applied { out: Some(needed), .. }) => bytes = needed,
+                // The log may be out of space for a moment, until an earlier vote is flushed.
+                Err(Refusal::DiskFull) if deadline.is_some() => {}
+                Err(refusal) => return Err(refusal),
+            }
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + ROOM_WAIT_MAX);
+            if !Box::pin(self.replica.disk_reserve().wait_for_turn(bytes, deadline)).await {
+                return Err(Refusal::DiskFull);
+            }
+        }
+    }
+
+    /// Stores the vote, or stores nothing and returns the bytes for which the disk has no room.
+    async fn try_accept(
+        &self,
+        key: &TableKey,
+        (set, is_costly): (SiblingSet, bool),
+        generation: u64,
+    ) -> Result<Applied<Option<u64>>, Refusal> {
         let Some((register, proposal)) = set.register().zip(set.proposal()) else {
             return Err(Refusal::Malformed("proposal: it is not open".to_string()));
         };
@@ -116,8 +143,12 @@ impl Acceptor {
             let (record, changed) = merge_into(old, &dots, (&set, None))?;
             let is_new =
                 || set.proposal().is_some_and(|new| adds_data(new) && !old.has_values_of(new));
-            let edit = changed.then(|| owned.disk_reserve().admit_record((old, &record), is_new));
-            Ok((edit.transpose()?, ()))
+            let admit =
+                || owned.disk_reserve().admit_record((old, &record), IfNoRoom::Waits, is_new);
+            match changed.then(admit).transpose() {
+                Err(LocalError::NoRoomToRewrite { bytes }) => Ok((None, Some(bytes))),
+                edit => Ok((edit?, None)),
+            }
         };
         let voted =
             replica.store().edit(key, Durability::Group, is_costly, move |bytes, cached| {

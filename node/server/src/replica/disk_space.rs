@@ -8,11 +8,17 @@
 //!
 //! Writes can fill a small volume between two measurements, so each one is counted against the room
 //! that the last measurement found.
+//!
+//! A change that adds no data can still be large, because it stores again what stays of its record.
+//! A Paxos vote for a delete even keeps the whole value. Such a *rewrite* may use the margin and the
+//! reserve, but only as far as they also have room to flush it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use kvasir_core::version::{Payload, Record, SiblingSet};
 use kvasir_storage::{Change, Edit, Space, Volume};
+use tokio::time::{Instant, sleep};
 
 use super::cached::{CachedKey, OldRecord};
 use super::error::LocalError;
@@ -21,8 +27,20 @@ use super::error::LocalError;
 const MARGIN_DIVISOR: u64 = 16;
 /// An estimate of what a record takes on the disk beside its value.
 const RECORD_OVERHEAD_BYTES: u64 = 128;
+/// A rewrite of up to this size is always admitted. The size of the memtables limits their sum.
+const SMALL_REWRITE_BYTES: u64 = 4 << 10;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// What the caller does with a rewrite that has no room yet.
+#[derive(Clone, Copy)]
+pub(super) enum IfNoRoom {
+    Waits,
+    /// Such a rewrite is admitted regardless of others if the log's part of the reserve holds it.
+    Fails,
+}
 
 /// Tracks whether there is enough free space to accept values. Shared by all threads of a node.
+#[derive(Default)]
 pub struct DiskReserve {
     reserve: u64,
     volume: Option<Volume>,
@@ -32,13 +50,17 @@ pub struct DiskReserve {
     /// The free bytes beyond the margin at the last update, and the bytes admitted since.
     room: AtomicU64,
     admitted: AtomicU64,
+    /// At the last update: the bytes that fit into both the log and a table, with the help of the
+    /// reserve, and the bytes that had yet to be flushed.
+    rewrite_room: AtomicU64,
+    unflushed: AtomicU64,
+    is_room_awaited: AtomicBool,
 }
 
 impl DiskReserve {
     /// `reserve` is in bytes. Space counts as sufficient until the first update.
     pub fn new(reserve: u64) -> Self {
-        let (total, low, blocked, admitted) = Default::default();
-        Self { reserve, volume: None, total, low, blocked, room: u64::MAX.into(), admitted }
+        Self { reserve, room: u64::MAX.into(), rewrite_room: u64::MAX.into(), ..Self::default() }
     }
 
     /// Also counts the disk as full from the moment at which a write draws on `volume`'s reserve.
@@ -62,6 +84,8 @@ impl DiskReserve {
         let margin = self.margin();
         let low = free <= if self.low.load(Relaxed) { 2 * margin } else { margin };
         self.room.store(free.saturating_sub(margin), Relaxed);
+        let in_reserve = self.volume.as_ref().map_or(0, Volume::log_bytes_left);
+        self.rewrite_room.store(free / 2 + in_reserve, Relaxed);
         self.admitted.store(0, Relaxed);
         if self.low.swap(low, Relaxed) != low {
             match low {
@@ -80,6 +104,16 @@ impl DiskReserve {
         }
     }
 
+    /// Records the size of the memtables. Call it right before [`Self::update`].
+    pub fn set_unflushed(&self, bytes: u64) {
+        self.unflushed.store(bytes, Relaxed);
+    }
+
+    /// Whether a rewrite has waited for room since the last call.
+    pub fn take_is_room_awaited(&self) -> bool {
+        self.is_room_awaited.swap(false, Relaxed)
+    }
+
     /// Records whether the store lacks space, whatever the volume reports.
     pub fn set_blocked(&self, blocked: bool) {
         self.blocked.store(blocked, Relaxed);
@@ -88,6 +122,7 @@ impl DiskReserve {
     /// Whether the last update may soon be far off.
     pub fn needs_update(&self) -> bool {
         self.admitted.load(Relaxed) > self.room() / 4
+            || self.is_room_awaited.load(Relaxed)
             || (self.is_drawn_on() && !self.low.load(Relaxed))
     }
 
@@ -117,40 +152,91 @@ impl DiskReserve {
         Some(self.total.load(Relaxed)).filter(|total| *total > 0)
     }
 
+    /// Returns the size of the largest rewrite that fits beside the `admitted` bytes.
+    fn rewrite_limit(&self, admitted: u64, if_no_room: IfNoRoom) -> u64 {
+        let taken = self.unflushed.load(Relaxed).saturating_add(admitted);
+        let at_least = match if_no_room {
+            IfNoRoom::Waits => 0,
+            IfNoRoom::Fails => self.volume.as_ref().map_or(0, Volume::reserved_bytes) / 4,
+        };
+        self.rewrite_room.load(Relaxed).saturating_sub(taken).max(at_least).max(SMALL_REWRITE_BYTES)
+    }
+
+    /// Waits until a rewrite of `bytes` would be admitted. Returns false at the deadline.
+    pub(super) async fn wait_for_turn(&self, bytes: u64, deadline: Instant) -> bool {
+        let limit = || self.rewrite_limit(self.admitted.load(Relaxed), IfNoRoom::Waits);
+        self.wait_until(|| bytes <= limit(), deadline).await
+    }
+
+    /// Whether a rewrite of `bytes` fits once the memtables are flushed.
+    pub fn can_rewrite(&self, bytes: usize) -> bool {
+        bytes as u64 + RECORD_OVERHEAD_BYTES
+            <= self.rewrite_room.load(Relaxed).max(SMALL_REWRITE_BYTES)
+    }
+
+    /// Has the store flushed until `has_room`. Returns false at the deadline.
+    pub async fn wait_until(&self, has_room: impl Fn() -> bool, deadline: Instant) -> bool {
+        while Instant::now() < deadline {
+            self.is_room_awaited.store(true, Relaxed);
+            sleep(POLL_INTERVAL).await;
+            if has_room() {
+                return true;
+            }
+        }
+        false
+    }
+
     /// Counts a record of `bytes` against the room. If it does not fit, it is rejected unless
-    /// `adds_data` returns false.
+    /// `adds_data` returns false and it fits as a rewrite.
     pub fn admit(&self, bytes: usize, adds_data: impl FnOnce() -> bool) -> Result<(), LocalError> {
+        self.admit_bytes(bytes, IfNoRoom::Fails, adds_data)
+    }
+
+    fn admit_bytes(
+        &self,
+        bytes: usize,
+        if_no_room: IfNoRoom,
+        adds_data: impl FnOnce() -> bool,
+    ) -> Result<(), LocalError> {
         let bytes = bytes as u64 + RECORD_OVERHEAD_BYTES;
-        let left = self.room().saturating_sub(self.admitted.fetch_add(bytes, Relaxed));
+        let admitted = self.admitted.fetch_add(bytes, Relaxed);
+        let left = self.room().saturating_sub(admitted);
         // A record is in the log and in a table until its flush ends. A small one may reach into
         // the margin, or the disk would refuse it without ever counting as full.
         let fits = left > 0 && 2 * bytes <= left.saturating_add(self.margin() / 2);
-        if fits || !adds_data() {
-            return Ok(());
-        }
+        let error = match fits {
+            true => return Ok(()),
+            false if adds_data() => LocalError::LowDiskSpace,
+            false if bytes <= self.rewrite_limit(admitted, if_no_room) => return Ok(()),
+            false => LocalError::NoRoomToRewrite { bytes },
+        };
         let _ = self.admitted.try_update(Relaxed, Relaxed, |sum| Some(sum.saturating_sub(bytes)));
-        Err(LocalError::LowDiskSpace)
+        Err(error)
     }
 
     /// Returns the edit that replaces `old` with `record`, if [`Self::admit`] lets it.
     pub(super) fn admit_record(
         &self,
         (old, record): (OldRecord<'_>, &Record),
+        if_no_room: IfNoRoom,
         adds_data: impl Fn() -> bool,
     ) -> Result<Edit<CachedKey>, LocalError> {
         // The edit of a cached collection enters its history, so it is too late to reject it then.
-        let is_cached = old.cached.is_some();
-        if is_cached {
-            self.admit(0, &adds_data)?;
+        // Only a plain value that replaces the collection does not.
+        if let Some(cached) = old.cached {
+            let is_rewritten = cached.collection.is_due_for_rewrite();
+            let bytes = if is_rewritten { record.set.stored_bytes() } else { 0 };
+            self.admit_bytes(bytes, if_no_room, &adds_data)?;
         }
         let edit = old.replace_with(record);
-        let bytes = match &edit {
-            Edit::Plain(Change::Put(bytes)) | Edit::Put(bytes, _) | Edit::Append(bytes, _) => {
-                bytes.len()
+        match &edit {
+            Edit::Plain(Change::Put(bytes)) => {
+                self.admit_bytes(bytes.len(), if_no_room, adds_data)?
             }
-            Edit::Plain(Change::Keep | Change::Erase) => 0,
-        };
-        self.admit(bytes, || !is_cached && adds_data()).map(|()| edit)
+            Edit::Append(bytes, _) => _ = self.admitted.fetch_add(bytes.len() as u64, Relaxed),
+            Edit::Put(..) | Edit::Plain(Change::Keep | Change::Erase) => {}
+        }
+        Ok(edit)
     }
 
     /// Rejects a value while space is low.

@@ -47,6 +47,9 @@ pub enum LocalError {
     /// Another node may store the value.
     #[error("the disk is full: the remaining space is reserved for deletes")]
     LowDiskSpace,
+    /// The change adds no data, but stores again what stays of the record. A flush may make room.
+    #[error("the disk is full: there is no room to rewrite a record of {bytes} bytes")]
+    NoRoomToRewrite { bytes: u64 },
     /// The write was planned before a clear of its bucket, and has to start over.
     #[error("the bucket was cleared in epoch {epoch}")]
     Cleared { epoch: u64 },
@@ -67,7 +70,9 @@ impl From<LocalError> for Refusal {
             LocalError::HintStoreFull => Self::HintStoreFull,
             LocalError::OldGeneration { own, .. } => Self::OldGeneration { generation: own },
             LocalError::HintStoreLoading => Self::NotServing(error.to_string()),
-            LocalError::Write(WriteError::Full(_)) | LocalError::LowDiskSpace => Self::DiskFull,
+            LocalError::Write(WriteError::Full(_))
+            | LocalError::LowDiskSpace
+            | LocalError::NoRoomToRewrite { .. } => Self::DiskFull,
             LocalError::Context(refused) => Self::ContextRefused(refused.to_string()),
             LocalError::Write(error @ WriteError::Abandoned) => Self::Unknown(error.to_string()),
             LocalError::Write(error) => Self::WriteFailed(error.to_string()),

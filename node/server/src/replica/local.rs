@@ -16,7 +16,7 @@ use kvasir_storage::{Applied, Change, Edit, Store, TableKey, Ticket, WriteError}
 use super::cached::{CachedKey, INLINE_MAX_BYTES, OldRecord};
 use super::cluster_clock::ClusterClock;
 use super::collections::Collections;
-use super::disk_space::{DiskReserve, adds_data};
+use super::disk_space::{DiskReserve, IfNoRoom, adds_data};
 use super::error::LocalError;
 use super::generation::Generation;
 
@@ -307,7 +307,9 @@ impl Replica {
             (self.disk_reserve.clone(), timestamped.0.writes.adds_data());
         Ok(self.store.edit(key, engine_durability(durability), is_costly, move |bytes, cached| {
             let old = OldRecord { bytes, cached: cached.as_deref() };
-            let store = |record: &Record| disk_reserve.admit_record((old, record), || adds_data);
+            let store = |record: &Record| {
+                disk_reserve.admit_record((old, record), IfNoRoom::Fails, || adds_data)
+            };
             let applied = apply_intent(old, &dots, timestamped, (limit, large_bytes), store);
             into_edit(applied.and_then(|(edit, write)| Ok((Some(edit?), write))))
         }))
@@ -393,8 +395,8 @@ impl Replica {
                 return Err(error);
             }
             let is_new = || adds_data(&delta) && !old.has_values_of(&delta);
-            let edit =
-                changed.then(|| disk_reserve.admit_record((old, &record), is_new)).transpose()?;
+            let admit = || disk_reserve.admit_record((old, &record), IfNoRoom::Fails, is_new);
+            let edit = changed.then(admit).transpose()?;
             old.cached.inspect(|cached| cached.collection.remember(&delta));
             Ok((edit, make_result(&record.set, &delta, changed)))
         };

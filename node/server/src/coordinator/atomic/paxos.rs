@@ -39,6 +39,8 @@ const BACKOFF_MAX: Duration = Duration::from_millis(32);
 const PERSIST_MAX: Duration = Duration::from_secs(30);
 const PERSIST_ROUND: Duration = Duration::from_secs(3);
 const PERSIST_PAUSE: Duration = Duration::from_millis(100);
+/// How long a round waits for earlier deletes to free the space that it needs.
+const ROOM_WAIT_MAX: Duration = Duration::from_secs(1);
 /// Work on a record of this size is done in time slices.
 const LARGE_RECORD_BYTES: usize = 32 << 10;
 
@@ -366,13 +368,35 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
             let acks = Acks { owners, fallbacks: Vec::new(), durability: self.options.durability };
             return Ok(AttemptOutcome::Done(outcomes, acks));
         }
-        let attempt = attempt.unwrap_or_else(|outcomes| {
-            self.ballots.push(ballot);
-            self.outcomes.push(outcomes);
-            self.outcomes.len() - 1
-        });
+        if base.is_none() {
+            // The vote holds the old and the new state, and the commit holds the new one again.
+            self.check_disk(plan, bytes + 2 * draft.set().stored_bytes()).await?;
+        }
+        let attempt = attempt.unwrap_or_else(|outcomes| self.record_attempt(ballot, outcomes));
         let acks = self.propose(plan, (draft, base), &promised).await?;
         Ok(AttemptOutcome::Done(self.outcomes.swap_remove(attempt), acks))
+    }
+
+    /// Returns the number of the attempt that is about to be proposed.
+    fn record_attempt(&mut self, ballot: Ballot, outcomes: W::Output) -> usize {
+        self.ballots.push(ballot);
+        self.outcomes.push(outcomes);
+        self.outcomes.len() - 1
+    }
+
+    /// Fails if this owner has no room for a round that writes `bytes`. Refused before its first
+    /// proposal, a request can go to another owner, or fail with a known outcome.
+    async fn check_disk(&self, plan: &Plan, bytes: usize) -> Result<(), Stop> {
+        let (reserve, now) = (self.worker.replica.disk_reserve(), Instant::now());
+        let has_room = || reserve.can_rewrite(bytes);
+        if has_room() || !plan.owns() || !self.ballots.is_empty() || self.work.persists() {
+            return Ok(());
+        }
+        let wait = ROOM_WAIT_MAX.min(self.options.deadline.saturating_duration_since(now) / 4);
+        match Box::pin(waits::on(Cause::Disk, reserve.wait_until(has_room, now + wait))).await {
+            true => Ok(()),
+            false => Err(Stop::Failed(RequestError::DiskFull { may_be_stored: false })),
+        }
     }
 
     async fn run_work(

@@ -314,9 +314,9 @@ impl From<LocalError> for RequestError {
             LocalError::Read(ReadError::Overloaded) | LocalError::Write(WriteError::Overloaded) => {
                 Self::Overloaded { retry_after_ms: 100 }
             }
-            LocalError::Write(WriteError::Full(_)) | LocalError::LowDiskSpace => {
-                Self::DiskFull { may_be_stored: false }
-            }
+            LocalError::Write(WriteError::Full(_))
+            | LocalError::LowDiskSpace
+            | LocalError::NoRoomToRewrite { .. } => Self::DiskFull { may_be_stored: false },
             LocalError::Context(refused) => Self::ContextRejected { reason: refused.to_string() },
             LocalError::HoldsElements => Self::HoldsElements { may_be_stored: false },
             LocalError::TooManySiblings { siblings, limit } => {
