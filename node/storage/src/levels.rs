@@ -25,7 +25,7 @@ use std::io;
 use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 const LEVEL0_EXTRA_FILTER_BITS: u32 = 8;
 
@@ -50,6 +50,8 @@ pub(crate) struct TableFile {
     swept: u64,
     /// A filter shared by consecutive flushes, with which one check rules out all their tables.
     shared_filter: Option<Arc<SharedFilter>>,
+    /// The size of the largest value, if this process has flushed the table, and otherwise 0.
+    pub(crate) largest_value: AtomicUsize,
     /// Declared after `table`, so that the file is closed before it is removed.
     guard: FileGuard,
 }
@@ -141,7 +143,13 @@ impl TableFactory {
         }
         let table = Arc::new(Table::open(TableId(id), &path, file, &self.context)?);
         let guard = FileGuard::new(path, &self.obsolete_tables, &self.maintenance);
-        Ok(Arc::new(TableFile { table, swept, shared_filter: shared, guard }))
+        Ok(Arc::new(TableFile {
+            table,
+            swept,
+            shared_filter: shared,
+            largest_value: 0.into(),
+            guard,
+        }))
     }
 
     /// Opens newly written tables, to which range drops up to `swept` have been applied.
@@ -197,6 +205,7 @@ impl TableFile {
         Arc::new(TableFile {
             table: Arc::new(self.table.with_gaps()),
             swept: self.swept,
+            largest_value: 0.into(),
             shared_filter: self.shared_filter.clone(),
             guard: FileGuard::new(
                 self.guard.path.clone(),

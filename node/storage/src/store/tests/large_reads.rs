@@ -68,3 +68,14 @@ fn scan_of_a_range_without_keys_skips_a_large_block_that_is_known_to_follow() {
     let chunk = scan.try_take().ok().expect("no reader thread is needed");
     assert_eq!(chunk.unwrap().entries, []);
 }
+
+#[test]
+fn level_0_with_very_large_values_is_merged_a_few_tables_at_a_time() {
+    let rig = rig_with(0);
+    for round in 0..4 {
+        rig.put(0, &vec![round; 24 << 20]).unwrap();
+        rig.flush();
+    }
+    assert_eq!(rig.store.stats().tables_by_level[0], 2);
+    assert_eq!(rig.get(0).unwrap().unwrap()[0], 3);
+}

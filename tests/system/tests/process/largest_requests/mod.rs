@@ -21,10 +21,12 @@ const MEMORY_BYTES: u64 = 1 << 30;
 /// The node of each client, in turn. One node coordinates most requests, and all serve their peers.
 const NODES: [usize; 5] = [0, 0, 0, 1, 2];
 
-async fn limited_cluster() -> (Cluster, Vec<Cgroup>) {
+/// The groups come first, so that they are dropped after their nodes.
+async fn limited_cluster() -> (Vec<Cgroup>, Cluster) {
     // Most rows last as long as the timeout.
     let mut cluster = Cluster::on_loopback(&["dc1"; 3], &["workers.count=2", "http.timeout=3s"]);
-    let group = |node| Cgroup::memory(&format!("largest-{node}"), MEMORY_BYTES);
+    let group =
+        |node| Cgroup::memory(&format!("largest-{}-{node}", std::process::id()), MEMORY_BYTES);
     let groups: Vec<_> = (0..3).map(group).collect::<Result<_, _>>().expect("memory cgroups");
     for (node, group) in cluster.nodes.iter_mut().zip(&groups) {
         let enter = format!("echo $$ >{} && exec \"$@\"", group.procs_file().display());
@@ -33,7 +35,7 @@ async fn limited_cluster() -> (Cluster, Vec<Cgroup>) {
     cluster.enable_redis();
     cluster.start_all().await;
     cluster.form(3, 3).await;
-    (cluster, groups)
+    (groups, cluster)
 }
 
 async fn send(cluster: &Cluster, node: usize, request: &Request) -> Outcome {
@@ -54,7 +56,12 @@ async fn send_alone(cluster: &mut Cluster, name: &str, request: &Request) {
             Outcome::Refused(_) if Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
-            other => panic!("{name}, alone: {other:?}"),
+            other => {
+                // The connections of a killed node close before its exit can be seen.
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                check_alive(cluster, name);
+                panic!("{name}, alone: {other:?}");
+            }
         }
     }
 }
@@ -96,7 +103,7 @@ async fn run_row(cluster: &mut Cluster, values: &Values, (name, request): Row) {
 #[ignore = "needs root: tests/run root"]
 fn largest_requests_from_200_clients_fit_in_one_gib() {
     run(async {
-        let ((mut cluster, _groups), values) = (limited_cluster().await, Values::new());
+        let ((_groups, mut cluster), values) = (limited_cluster().await, Values::new());
         for request in values.initial_writes() {
             send_alone(&mut cluster, "an initial write", &request).await;
         }
