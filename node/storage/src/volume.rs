@@ -4,7 +4,7 @@
 //! that has a header and no other content. A write that finds the disk full shrinks that file and
 //! is repeated. The file grows back as soon as another one is removed.
 //!
-//! Each kind of write may go only so far ([`Purpose`]). The log thus leaves room for the flush and
+//! Each kind of write may go only so far (`Purpose`). The log thus leaves room for the flush and
 //! the rewrite that free space, and those leave room for the small files. The caller must stop
 //! ordinary writes while [`Volume::is_drawn_on`].
 

@@ -161,7 +161,7 @@ impl Replica {
         }
     }
 
-    /// Returns the records at `positions`, skipping absent keys, until they take [`READ_BYTES`].
+    /// Returns the records at `positions`, skipping absent keys, until they take about 1 MiB.
     /// Also returns the positions that are left.
     pub async fn records_at<'a>(
         &self,
