@@ -5,27 +5,28 @@
 //! has left the set is removed on the compaction lane once its last reader is done.
 
 mod bucket_run;
+mod cursor_run;
 mod lookup;
 
 use crate::disk::Disk;
 use crate::error::{Damage, IoFailure, OpenError, ReadError};
 use crate::maintenance::{Lane, Maintenance};
 use crate::manifest::{TableEntry, table_path};
-use crate::merge::{Item, Run};
+use crate::merge::Run;
 use crate::obsolete::ObsoleteTables;
 use crate::options::{READ_AHEAD_BYTES, StoreOptions};
 use crate::spans::{Span, Spans};
 use crate::table::{
-    Cursor, LevelCursor, ReadMode, SharedFilter, Table, TableContext, TableError, TableId,
-    TableMeta, TableOptions, key_prefix,
+    LevelCursor, ReadMode, SharedFilter, Table, TableContext, TableError, TableId, TableMeta,
+    TableOptions, key_prefix,
 };
-use crate::version::Version;
+use cursor_run::run;
 use std::collections::BTreeSet;
 use std::io;
 use std::ops::Bound;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 
 const LEVEL0_EXTRA_FILTER_BITS: u32 = 8;
 
@@ -50,8 +51,6 @@ pub(crate) struct TableFile {
     swept: u64,
     /// A filter shared by consecutive flushes, with which one check rules out all their tables.
     shared_filter: Option<Arc<SharedFilter>>,
-    /// The size of the largest value, if this process has flushed the table, and otherwise 0.
-    pub(crate) largest_value: AtomicUsize,
     /// Declared after `table`, so that the file is closed before it is removed.
     guard: FileGuard,
 }
@@ -143,13 +142,7 @@ impl TableFactory {
         }
         let table = Arc::new(Table::open(TableId(id), &path, file, &self.context)?);
         let guard = FileGuard::new(path, &self.obsolete_tables, &self.maintenance);
-        Ok(Arc::new(TableFile {
-            table,
-            swept,
-            shared_filter: shared,
-            largest_value: 0.into(),
-            guard,
-        }))
+        Ok(Arc::new(TableFile { table, swept, shared_filter: shared, guard }))
     }
 
     /// Opens newly written tables, to which range drops up to `swept` have been applied.
@@ -205,7 +198,6 @@ impl TableFile {
         Arc::new(TableFile {
             table: Arc::new(self.table.with_gaps()),
             swept: self.swept,
-            largest_value: 0.into(),
             shared_filter: self.shared_filter.clone(),
             guard: FileGuard::new(
                 self.guard.path.clone(),
@@ -217,7 +209,10 @@ impl TableFile {
 
     /// Iterates over all versions from `key` on.
     pub(crate) fn run_from(&self, key: &[u8]) -> Result<Run, TableError> {
-        Ok(run(self.table.scan(Bound::Included(key), Bound::Unbounded, READ_AHEAD_BYTES)?))
+        Ok(run(
+            self.table.scan(Bound::Included(key), Bound::Unbounded, READ_AHEAD_BYTES)?,
+            usize::MAX,
+        ))
     }
 
     /// Whether the table may hold an entry that the range drop `drop` hides.
@@ -250,35 +245,6 @@ impl Drop for FileGuard {
             self.maintenance.submit(Lane::Compact, job);
         }
     }
-}
-
-/// Advances only when the next item is needed, or each run would hold two blocks of up to 16 MiB.
-struct CursorRun<C> {
-    cursor: C,
-    is_started: bool,
-}
-
-impl<C: Cursor> Iterator for CursorRun<C> {
-    type Item = Result<Item, ReadError>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        if std::mem::replace(&mut self.is_started, true)
-            && self.cursor.valid()
-            && let Err(error) = self.cursor.advance()
-        {
-            return Some(Err(error.into()));
-        }
-        if !self.cursor.valid() {
-            return None;
-        }
-        let key = self.cursor.shared_key();
-        let version = Version::from_table_entry(self.cursor.seq(), self.cursor.value());
-        Some(Ok((key, version)))
-    }
-}
-
-fn run(cursor: impl Cursor + Send + 'static) -> Run {
-    Box::new(CursorRun { cursor, is_started: false })
 }
 
 impl Levels {
@@ -332,18 +298,21 @@ impl Levels {
     }
 
     /// Returns sorted iterators that together yield all versions of the keys in `[from, to)`: one
-    /// per level 0 table and one per deeper level. A `to` of `None` is unbounded.
+    /// per level 0 table and one per deeper level. A `to` of `None` is unbounded. They also yield
+    /// deferred versions, which a merge removes.
     pub(crate) fn runs(
         &self,
         from: &[u8],
         to: Option<&[u8]>,
         mode: ReadMode,
     ) -> Result<Vec<Run>, ReadError> {
-        Ok(self.runs_where((from, to), mode, |_| true)?)
+        Ok(self.runs_where((from, to), (mode, self.held_max_bytes(|_| true)), |_| true)?)
     }
 
+    /// Like [`Self::runs`], for all keys of these tables.
     pub(crate) fn runs_of(&self, ids: &[u64]) -> Result<Vec<Run>, TableError> {
-        self.runs_where((&[], None), ReadMode::Blocking, |file| ids.contains(&file.id()))
+        let is_input = |file: &TableFile| ids.contains(&file.id());
+        self.runs_where((&[], None), (ReadMode::Blocking, self.held_max_bytes(is_input)), is_input)
     }
 
     /// Returns the runs of the newer tables outside `except` that overlap `file`, from its first key.
@@ -357,13 +326,15 @@ impl Levels {
             self.all().take_while(|other| other.id() != file.id()).map(|other| other.meta());
         let above = above.filter(|meta| meta.overlaps(first, last) && !except.contains(&meta.id));
         let ids: BTreeSet<TableId> = above.map(|meta| meta.id).collect();
-        self.runs_where((first, None), ReadMode::Blocking, |other| ids.contains(&other.meta().id))
+        self.runs_where((first, None), (ReadMode::Blocking, usize::MAX), |other| {
+            ids.contains(&other.meta().id)
+        })
     }
 
     fn runs_where(
         &self,
         (from, to): (&[u8], Option<&[u8]>),
-        mode: ReadMode,
+        (mode, held_max_bytes): (ReadMode, usize),
         predicate: impl Fn(&TableFile) -> bool,
     ) -> Result<Vec<Run>, TableError> {
         let mut runs = Vec::new();
@@ -373,11 +344,14 @@ impl Levels {
                 (Bound::Included(from), to.map_or(Bound::Unbounded, Bound::Excluded));
             if depth == 0 {
                 for table in tables {
-                    runs.push(run(table.scan_as(start, end, READ_AHEAD_BYTES, mode)?));
+                    runs.push(run(
+                        table.scan_as(start, end, READ_AHEAD_BYTES, mode)?,
+                        held_max_bytes,
+                    ));
                 }
             } else {
                 let level = LevelCursor::new(tables, start, end, READ_AHEAD_BYTES, mode)?;
-                runs.push(run(level));
+                runs.push(run(level, held_max_bytes));
             }
         }
         Ok(runs)

@@ -76,6 +76,27 @@ impl Merge {
         }
     }
 
+    #[inline]
+    fn pop(&mut self) -> Option<Result<Item, ReadError>> {
+        if let Some(error) = self.failed.take() {
+            self.heads.clear();
+            self.runs.clear();
+            return Some(Err(error));
+        }
+        // Replace the top of the heap with the next item of the same run. That takes one sift-down,
+        // usually a short one, whereas a pop and a push take two.
+        let mut first = self.heads.peek_mut()?;
+        let run = first.0.run;
+        let item = match self.runs[run].next() {
+            Some(Ok(next)) => std::mem::replace(&mut first.0, HeapEntry::new(next, run)).item,
+            ended => {
+                self.failed = ended.and_then(Result::err);
+                PeekMut::pop(first).0.item
+            }
+        };
+        Some(Ok(item))
+    }
+
     /// Yields only the newest version of each key at or below `sequence`, including erase markers.
     /// A fragment is joined with those of its predecessors that the runs have.
     pub(crate) fn newest(self, sequence: u64) -> impl Iterator<Item = Result<Item, ReadError>> {
@@ -103,23 +124,12 @@ impl Iterator for Merge {
     type Item = Result<Item, ReadError>;
 
     fn next(&mut self) -> Option<Self::Item> {
-        if let Some(error) = self.failed.take() {
-            self.heads.clear();
-            self.runs.clear();
-            return Some(Err(error));
-        }
-        // Replace the top of the heap with the next item of the same run. That takes one sift-down,
-        // usually a short one, whereas a pop and a push take two.
-        let mut first = self.heads.peek_mut()?;
-        let run = first.0.run;
-        let item = match self.runs[run].next() {
-            Some(Ok(next)) => std::mem::replace(&mut first.0, HeapEntry::new(next, run)).item,
-            ended => {
-                self.failed = ended.and_then(Result::err);
-                PeekMut::pop(first).0.item
+        loop {
+            match self.pop() {
+                Some(Ok((_, version))) if version.is_deferred() => {}
+                item => return item,
             }
-        };
-        Some(Ok(item))
+        }
     }
 }
 

@@ -25,6 +25,16 @@ impl Version {
         Self { sequence, value, predecessor: 0 }
     }
 
+    /// Stands in a [`Merge`](crate::merge::Merge) for a version whose value is too large to be held
+    /// until its turn. The next item of its run is that version.
+    pub(crate) const fn deferred(sequence: u64) -> Self {
+        Self { sequence, value: None, predecessor: u64::MAX }
+    }
+
+    pub(crate) fn is_deferred(&self) -> bool {
+        self.is_fragment() && self.value.is_none()
+    }
+
     /// Reads the output of [`encode_fragment`]. A truncated one extends nothing that exists.
     pub(crate) fn fragment(sequence: u64, encoded: &Bytes) -> Self {
         let predecessor =

@@ -22,6 +22,7 @@ impl Levels {
         let (level0, sorted) = self.levels.split_at(self.levels.len().min(1));
         let disjoint =
             level0.iter().flat_map(|level| level.chunks(1)).chain(sorted.iter().map(Vec::as_slice));
+        let held_max_bytes = self.held_max_bytes(|_| true);
         let runs = disjoint.map(|files| {
             let files =
                 files[files.partition_point(|file| file.meta().last < from.encoded())..].iter();
@@ -33,6 +34,7 @@ impl Levels {
                 table,
                 bucket,
                 mode,
+                held_max_bytes,
                 seek: Some(from.clone()),
                 to: to.clone(),
                 current: None,
@@ -47,6 +49,7 @@ struct BucketRun {
     table: Arc<Table>,
     bucket: BucketHash,
     mode: ReadMode,
+    held_max_bytes: usize,
     /// The key from which to look for the bucket's next hash range, while `current` is `None`.
     seek: Option<TableKey>,
     to: Option<TableKey>,
@@ -70,7 +73,7 @@ impl BucketRun {
                     READ_AHEAD_BYTES,
                     self.mode,
                 )?;
-                self.current = Some((run(cursor), *hash_range.end()));
+                self.current = Some((run(cursor, self.held_max_bytes), *hash_range.end()));
             }
             let Some((entries, matched_until)) = &mut self.current else { return Ok(None) };
             let Some(item) = entries.next().transpose()? else { return Ok(None) };

@@ -18,20 +18,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-/// A merge holds one block of each level 0 table at a time. They may take about this much memory.
-const LEVEL0_BLOCKS_MAX_BYTES: usize = 64 << 20;
-
-/// Returns how many of the oldest tables of level 0 can be merged at once, and at least two.
-fn mergeable_tables(levels: &Levels, newest_first: &[TableMeta]) -> usize {
-    let mut bytes = 0;
-    let fitting = newest_first.iter().rev().take_while(|meta| {
-        let file = levels.find_table(meta.id.0);
-        bytes += file.map_or(0, |(_, file)| file.largest_value.load(Ordering::Relaxed));
-        bytes <= LEVEL0_BLOCKS_MAX_BYTES
-    });
-    fitting.count().max(2).min(newest_first.len())
-}
-
 fn rewrite_in_place((level, id): (usize, TableId)) -> Choice {
     Choice {
         level,
@@ -59,24 +45,13 @@ impl Engine {
 
     fn pick_compaction(&self, levels: &Levels) -> Option<Choice> {
         // Only one compaction runs at a time, so only corrupt tables count as busy.
-        let (mut metas, limits, damaged) =
+        let (metas, limits, damaged) =
             (levels.metas(), Limits::from(&self.options), lock(&self.damaged).clone());
-        let mut due = choose(&metas, &limits, &damaged)
+        let due = choose(&metas, &limits, &damaged)
             .or_else(|| {
                 push_down(&metas, &limits, &damaged).filter(|_| self.is_mostly_garbage(levels))
             })
             .or_else(|| migrate::outdated_table(levels, &damaged).map(rewrite_in_place));
-        if let Some(choice) = due.as_mut().filter(|choice| choice.level == 0)
-            && let Some(level0) = metas.first_mut()
-            && let left_out @ 1.. = level0.len() - mergeable_tables(levels, level0)
-            && choice.output_level > 0
-        {
-            // The oldest tables can go down without the others.
-            level0.drain(..left_out);
-            if let Some(smaller) = push_down(&metas, &limits, &damaged) {
-                *choice = Choice { reason: choice.reason, ..smaller };
-            }
-        }
         self.fit_compaction(levels, due)
     }
 

@@ -227,11 +227,8 @@ impl Engine {
         };
         let newest = frozen.memtable.as_of(u64::MAX, bytes::Bytes::new());
         let newest = newest.filter(|(key, version)| drops.sequence_at(key) <= version.sequence);
-        let (mut hashes, mut largest) = (Vec::new(), 0);
-        let newest = newest.inspect(|(key, version)| {
-            hashes.push(filter_hash(key));
-            largest = version.value.as_ref().map_or(0, |value| value.len()).max(largest);
-        });
+        let mut hashes = Vec::new();
+        let newest = newest.inspect(|(key, _)| hashes.push(filter_hash(key)));
         let throttle = || self.throttle(Lane::Flush);
         let metas = self
             .table_output(0, &throttle)
@@ -244,7 +241,6 @@ impl Engine {
                 .open_flushed(&metas, drops.highest(), &hashes, &levels)
                 .map_err(into_io_failure)?
         };
-        files.iter().for_each(|file| file.largest_value.store(largest, Ordering::Relaxed));
         let checkpoint = lock(&frozen.checkpoint);
         manifest::write_sidecar(&*self.disk, &self.tables_dir, sidecar, &checkpoint)?;
         drop(checkpoint);

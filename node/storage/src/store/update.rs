@@ -294,6 +294,7 @@ impl Engine {
         admission(&Backlog {
             frozen: state.frozen.len(),
             frozen_max: self.options.immutable_memtables_max,
+            frozen_bytes: state.frozen.iter().map(|frozen| frozen.memtable.bytes()).sum(),
             active: state.active.bytes(),
             active_max: self.options.memtable_bytes,
             level0: if stuck { 0 } else { level0 },

@@ -13,6 +13,8 @@ const MAX_RATIO: u64 = 4;
 const MIN_DIVISOR: u64 = 4;
 /// Replaces `MIN_DIVISOR` during a compaction that is much larger than the headroom in level 0.
 const TRICKLE_DIVISOR: u64 = 256;
+/// However small the memtables are configured, large values may take this much in all of them.
+const MEMTABLES_MIN_BYTES: usize = 48 << 20;
 
 /// How far flushes and compactions are behind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +22,8 @@ pub(crate) struct Backlog {
     /// Memtables waiting to be flushed; `frozen_max` is the limit.
     pub(crate) frozen: usize,
     pub(crate) frozen_max: usize,
+    /// Their size. One large value can make a memtable several times as large as its capacity.
+    pub(crate) frozen_bytes: usize,
     /// Bytes in the active memtable; `active_max` is its capacity.
     pub(crate) active: usize,
     pub(crate) active_max: usize,
@@ -40,6 +44,10 @@ pub(crate) enum Admission {
 }
 
 pub(crate) fn admission(load: &Backlog) -> Admission {
+    let capacity = load.active_max.saturating_mul(load.frozen_max + 1).max(MEMTABLES_MIN_BYTES);
+    if load.frozen > 0 && load.frozen_bytes + load.active >= capacity {
+        return Admission::Stop;
+    }
     // Memory throttling begins when the last permitted memtable is half full.
     let memory = match load.frozen >= load.frozen_max {
         true => percent(load.active, load.active_max / 2, load.active_max),
@@ -83,6 +91,7 @@ mod tests {
     const IDLE: Backlog = Backlog {
         frozen: 1,
         frozen_max: 2,
+        frozen_bytes: 100,
         active: 99,
         active_max: 100,
         level0: 4,
@@ -137,6 +146,14 @@ mod tests {
         assert_eq!(admission(&Backlog { level0: 16, ..load }), Admission::Stop);
         assert_eq!(admission(&Backlog { active: 100, ..load }), Admission::Stop);
         assert_eq!(admission(&IDLE), Admission::Free);
+    }
+
+    #[test]
+    fn overfilled_memtables_stop_writes_before_their_number_does() {
+        let load = Backlog { frozen_bytes: 32 << 20, active: 0, active_max: 16 << 20, ..IDLE };
+        assert_eq!(admission(&load), Admission::Free);
+        assert_eq!(admission(&Backlog { active: 16 << 20, ..load }), Admission::Stop);
+        assert_eq!(admission(&Backlog { frozen_bytes: 48 << 20, ..load }), Admission::Stop);
     }
 
     #[test]

@@ -18,6 +18,13 @@ const LENGTH_BYTES: usize = 4;
 /// Upper bound on consecutive blocks stored without trying compression.
 const SKIP_MAX: u32 = 15;
 
+/// A larger value is compressed only if one of its samples shrinks.
+const UNSAMPLED_MAX_BYTES: usize = 4 << 20;
+/// Four times the distance over which LZ4 finds repetitions.
+const SAMPLE_BYTES: usize = 256 << 10;
+/// One in this many pieces of a value is a sample.
+const SAMPLE_STEP: usize = 8;
+
 /// How new data blocks are compressed. Reads support every codec, regardless of this setting.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Compression {
@@ -57,6 +64,13 @@ impl Compressor {
             if compressed.is_some() { 0 } else { (self.incompressible_streak + 1).min(SKIP_MAX) };
         self.skip = self.incompressible_streak.saturating_sub(1);
         compressed
+    }
+
+    /// Tries samples of a very large value, since a failed attempt takes twice its memory again.
+    pub(crate) fn may_shrink(&mut self, value: &[u8]) -> bool {
+        let mut samples = value.chunks(SAMPLE_BYTES).step_by(SAMPLE_STEP);
+        value.len() <= UNSAMPLED_MAX_BYTES
+            || samples.any(|sample| self.try_compress(sample).is_some())
     }
 
     fn try_compress(&mut self, content: &[u8]) -> Option<Vec<u8>> {

@@ -35,6 +35,10 @@ pub trait Cursor {
     fn value(&self) -> Option<Bytes>;
     /// Moves to the next entry.
     fn advance(&mut self) -> Result<(), TableError>;
+    /// Frees the block that was read last. A cursor that was at an entry must be reloaded.
+    fn unload(&mut self);
+    /// Returns to the entry at which the cursor was unloaded.
+    fn reload(&mut self, key: &[u8], seq: u64) -> Result<(), TableError>;
 }
 
 impl<C: Cursor + ?Sized> Cursor for Box<C> {
@@ -60,6 +64,14 @@ impl<C: Cursor + ?Sized> Cursor for Box<C> {
 
     fn advance(&mut self) -> Result<(), TableError> {
         (**self).advance()
+    }
+
+    fn unload(&mut self) {
+        (**self).unload();
+    }
+
+    fn reload(&mut self, key: &[u8], seq: u64) -> Result<(), TableError> {
+        (**self).reload(key, seq)
     }
 }
 
@@ -194,6 +206,8 @@ impl TableCursor {
                 let remaining = self.limit.saturating_sub(at.offset);
                 let bytes = self.next_window.min(usize::try_from(remaining).unwrap_or(usize::MAX));
                 self.next_window = (self.next_window.saturating_mul(2)).min(self.read_ahead);
+                // The old window may be as large as the new one.
+                self.window.bytes = Bytes::new();
                 let mut buffer = vec![0; bytes.max(at.len as usize)];
                 match self.mode {
                     ReadMode::Blocking | ReadMode::UpTo(_) => {
@@ -271,5 +285,17 @@ impl Cursor for TableCursor {
         }
         self.invalidate_past_end();
         result
+    }
+
+    fn unload(&mut self) {
+        (self.entries, self.window.bytes) = (None, Bytes::new());
+    }
+
+    fn reload(&mut self, key: &[u8], seq: u64) -> Result<(), TableError> {
+        self.load_block(Some(key))?;
+        while self.valid() && self.key() == key && self.seq() != seq {
+            self.advance()?;
+        }
+        Ok(())
     }
 }

@@ -114,6 +114,17 @@ pub(crate) fn seal(
     content.extend_from_slice(&crc.to_le_bytes());
 }
 
+/// Like [`seal`], for an uncompressed data block in three parts.
+pub(crate) fn seal_parts(
+    (head, value, tail): (&[u8], &[u8], &mut Vec<u8>),
+    table: TableId,
+    offset: u64,
+) {
+    tail.extend_from_slice(&[BlockKind::Data as u8, Codec::Plain as u8]);
+    let crc = crc_with_location(&[head, value, tail], table, offset);
+    tail.extend_from_slice(&crc.to_le_bytes());
+}
+
 /// Returns a block's uncompressed size without verifying it, to estimate the cost of opening it.
 pub(crate) fn content_bytes(stored: &[u8]) -> usize {
     let Some(body) = stored.len().checked_sub(SEAL_BYTES) else { return 0 };

@@ -115,4 +115,12 @@ impl Cursor for LevelCursor {
         }
         result
     }
+
+    fn unload(&mut self) {
+        self.current.iter_mut().for_each(Cursor::unload);
+    }
+
+    fn reload(&mut self, key: &[u8], seq: u64) -> Result<(), TableError> {
+        self.current.as_mut().map_or(Ok(()), |current| current.reload(key, seq))
+    }
 }

@@ -14,7 +14,7 @@ use super::bloom_filter::{DEFAULT_BITS_PER_KEY, FilterBuilder, PAGE_BYTES};
 use super::bucket_filter::BucketFilterBuilder;
 use super::codec::{Compression, Compressor};
 use super::footer::{self, Properties};
-use super::frame::{BlockHandle, BlockKind, Codec, SEAL_BYTES, seal};
+use super::frame::{BlockHandle, BlockKind, Codec, SEAL_BYTES, seal, seal_parts};
 use super::{TableError, TableId, TableMeta};
 use crate::disk::AppendFile;
 use crate::error::IoFailure;
@@ -171,7 +171,12 @@ impl TableWriter {
             self.last.clear();
             self.last.extend_from_slice(key);
         }
-        self.data.add(key, seq | mark, value);
+        match value {
+            Some(value) if self.data.is_empty() && !self.compressor.may_shrink(value) => {
+                self.append_uncopied(key, seq | mark, value)?;
+            }
+            _ => self.data.add(key, seq | mark, value),
+        }
         self.last_seq = seq;
         self.entries += 1;
         self.erasures += u64::from(value.is_none());
@@ -274,6 +279,18 @@ impl TableWriter {
         let handle = self.append_block(&mut content, BlockKind::Data)?;
         self.blocks += 1;
         self.pending = Some((handle, last));
+        Ok(())
+    }
+
+    /// Writes a block of one entry, straight from the value's own memory.
+    fn append_uncopied(&mut self, key: &[u8], seq: u64, value: &[u8]) -> Result<(), TableError> {
+        let ((head, mut tail), offset) = (self.data.around(key, seq, value), self.offset);
+        seal_parts((&head, value, &mut tail), self.id, offset);
+        [&head, value, &tail].into_iter().try_for_each(|part| self.append(part))?;
+        self.blocks += 1;
+        // The caller has checked the entry against `BLOCK_MAX_BYTES`.
+        let len = (self.offset - offset) as u32;
+        self.pending = Some((BlockHandle { offset, len }, key.to_vec()));
         Ok(())
     }
 

@@ -70,12 +70,59 @@ fn scan_of_a_range_without_keys_skips_a_large_block_that_is_known_to_follow() {
 }
 
 #[test]
-fn level_0_with_very_large_values_is_merged_a_few_tables_at_a_time() {
+fn level_0_with_very_large_values_is_merged_at_once_and_keeps_the_newest() {
     let rig = rig_with(0);
     for round in 0..4 {
         rig.put(0, &vec![round; 24 << 20]).unwrap();
         rig.flush();
     }
-    assert_eq!(rig.store.stats().tables_by_level[0], 2);
+    assert_eq!(rig.store.stats().tables_by_level[0], 0);
     assert_eq!(rig.get(0).unwrap().unwrap()[0], 3);
+}
+
+#[test]
+fn scan_of_many_tables_holds_few_large_values_and_returns_the_newest() {
+    let (level0_tables, level0_stop) = (30, 60);
+    let rig = Rig::new(StoreOptions { level0_tables, level0_stop, ..StoreOptions::new(DIR) });
+    for round in 0..16 {
+        rig.put(u64::from(round % 5), &vec![round; VALUE_BYTES]).unwrap();
+        rig.put(100 + u64::from(round), b"small").unwrap();
+        rig.flush();
+    }
+    let levels = rig.store.engine.state.load().levels.clone();
+    let mut runs = levels.runs(&[], None, crate::table::ReadMode::Blocking).unwrap();
+    let heads = runs.iter_mut().filter_map(|run| {
+        let mut versions = run.map(|item| item.unwrap().1);
+        versions.find(|version| version.value.as_deref() != Some(b"small"))
+    });
+    assert_eq!(heads.filter(|version| version.is_deferred()).count(), 16);
+
+    let all = rig.store.snapshot();
+    for snapshot in [all.clone().of_bucket(Bytes::copy_from_slice(key(0).bucket())), all] {
+        let scan = rig.store.scan(&snapshot, &TableKey::first_of(0), None, 1_000, usize::MAX);
+        let entries = rig.run_until_ready(scan).unwrap().entries;
+        assert_eq!(entries.len(), 5 + 16);
+        for round in 11..16 {
+            assert!(
+                entries.contains(&(key(u64::from(round % 5)), vec![round; VALUE_BYTES].into()))
+            );
+        }
+    }
+}
+
+#[test]
+fn very_large_values_are_compressed_only_if_samples_shrink_and_read_back_either_way() {
+    let rig = rig_with(0);
+    let next = |state: &u64| Some(state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1));
+    let states = std::iter::successors(Some(1), next).take(5 << 18);
+    let noise = Vec::from_iter(states.flat_map(|state| ((state >> 32) as u32).to_le_bytes()));
+    let half_noise = [&noise[..], &vec![0; noise.len()]].concat();
+    let values = [&b"small"[..], &noise, &half_noise, &noise, b"last"];
+    (0..).zip(values).for_each(|(number, value)| rig.put(number, value).unwrap());
+    rig.flush();
+    assert_eq!(rig.store.stats().flush_bytes_written >> 20, 15);
+    for (number, value) in (0..).zip(values) {
+        assert!(rig.get(number).unwrap().unwrap() == value, "{number}");
+    }
+    assert_eq!(rig.scan().len(), values.len());
 }

@@ -5,6 +5,8 @@ use crate::table::varint;
 
 /// The next block gets as much room as the last one had, unless that held a large value.
 const RESERVED_MAX_BYTES: usize = 64 << 10;
+/// Room for all that follows a block's only entry, which would otherwise make the block move.
+const TRAILER_MAX_BYTES: usize = 64;
 
 #[derive(Default)]
 pub(crate) struct BlockBuilder {
@@ -17,13 +19,33 @@ pub(crate) struct BlockBuilder {
 impl BlockBuilder {
     /// Appends an entry. The caller must add entries in order and limit the block's size.
     pub(crate) fn add(&mut self, key: &[u8], seq: u64, value: Option<&[u8]>) {
+        self.add_head(key, seq, value);
+        let value = value.unwrap_or_default();
+        if value.len() > RESERVED_MAX_BYTES {
+            self.content.reserve(value.len() + TRAILER_MAX_BYTES);
+        }
+        self.content.extend_from_slice(value);
+    }
+
+    /// Returns what precedes and what follows the value in a block of this one entry. The builder
+    /// must be empty.
+    pub(crate) fn around(&mut self, key: &[u8], seq: u64, value: &[u8]) -> (Vec<u8>, Vec<u8>) {
+        self.add_head(key, seq, Some(value));
+        let head_bytes = self.content.len();
+        let mut head = self.finish();
+        let tail = head.split_off(head_bytes);
+        (head, tail)
+    }
+
+    /// Appends an entry up to its value.
+    #[inline]
+    fn add_head(&mut self, key: &[u8], seq: u64, value: Option<&[u8]>) {
         self.offsets.push(self.content.len() as u32);
         self.prefixes.push(key_prefix(key));
         varint::put(&mut self.content, key.len() as u64);
         varint::put(&mut self.content, seq);
         varint::put(&mut self.content, value.map_or(0, |v| v.len() as u64 + 1));
         self.content.extend_from_slice(key);
-        self.content.extend_from_slice(value.unwrap_or_default());
         self.last_key.clear();
         self.last_key.extend_from_slice(key);
     }
