@@ -3,7 +3,9 @@
 //! The allocator is mimalloc, although the system allocator uses a third less memory. jemalloc and
 //! tcmalloc were within 4% over HTTP and used more CPU time for Redis pipelines.
 
+use std::ffi::c_long;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::{Parser, Subcommand};
 use kvasir::{faults, serve};
@@ -52,6 +54,19 @@ enum Command {
     Version,
 }
 
+/// While memory is scarce, large blocks go back to the system as they are freed. Between two
+/// collections, copies of large values could otherwise leave hundreds of MiB behind.
+fn set_memory_scarce(is_scarce: bool) {
+    use mimalloc::sys::mi_option_arena_purge_immediate_size as PURGE_AT_ONCE;
+    const SCARCE_KIB: c_long = 2 << 10;
+    static USUAL_KIB: LazyLock<c_long> = LazyLock::new(|| mimalloc::option_get(PURGE_AT_ONCE));
+    let usual_kib = *USUAL_KIB;
+    mimalloc::option_set(PURGE_AT_ONCE, if is_scarce { SCARCE_KIB } else { usual_kib });
+    if is_scarce {
+        mimalloc::collect(true);
+    }
+}
+
 fn main() -> ExitCode {
     if plugin::is_invoked_as_plugin(std::env::args_os().next().as_deref()) {
         return plugin::run();
@@ -69,7 +84,7 @@ fn main() -> ExitCode {
                 let options = serve::Options {
                     single_node: arguments.single_node,
                     origin,
-                    return_freed_memory: || mimalloc::collect(true),
+                    set_memory_scarce,
                 };
                 serve::run(config, faults, options)
             }

@@ -243,7 +243,9 @@ impl AntiEntropy {
         (partition, query): (Option<u32>, MerkleRequest),
         transfer: &mut TransferState,
     ) -> Result<(), ExchangeError> {
+        // Each form of a message is dropped early, since one record can take tens of MiB.
         let body = compare::encode(&query);
+        drop(query);
         let route = match partition {
             None => None,
             Some(index) => {
@@ -259,6 +261,7 @@ impl AntiEntropy {
         let (head, request) = ((route, transfer.local_generation), Request::Repair(body));
         let reply =
             self.peers.call_with_generation(job.peer, address, head, &request, deadline).await;
+        drop(request);
         let reply = reply.map(|response| {
             transfer.peer_generation = response.generation;
             response.reply
@@ -278,8 +281,9 @@ impl AntiEntropy {
         self.repairs.sent_bytes.fetch_add(sent, Relaxed);
         self.repairs.received_bytes.fetch_add(received, Relaxed);
         transfer.bytes += sent + received;
-        let response: MerkleReply =
-            compare::decode(&response).map_err(ExchangeError::InvalidReply)?;
+        let decoded = compare::decode::<MerkleReply>(&response);
+        drop(response);
+        let response = decoded.map_err(ExchangeError::InvalidReply)?;
         let pause_ms = match &response {
             MerkleReply::Stored { pause_ms, .. } => *pause_ms,
             _ => 0,

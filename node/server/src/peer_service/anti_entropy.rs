@@ -23,9 +23,11 @@ impl PeerService {
     pub(super) async fn repair(
         &self,
         origin: RequestOrigin,
-        body: &Bytes,
+        body: Bytes,
     ) -> Result<Reply, Refusal> {
-        let request: MerkleRequest = compare::decode(body).map_err(malformed)?;
+        let request: MerkleRequest = compare::decode(&body).map_err(malformed)?;
+        // Its records were copied, and one can take tens of MiB.
+        drop(body);
         request.check().map_err(malformed)?;
         let replica = &self.worker.replica;
         let response = match request {

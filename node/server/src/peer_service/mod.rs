@@ -120,7 +120,7 @@ impl PeerService {
             | Request::FeatureLevel => Ok(self.control.call(from, request).await),
             Request::Scan(scan) => self.scan(origin, scan, deadline).await,
             Request::Sum(subtree) => self.sum(origin, subtree).await,
-            Request::Repair(body) => self.repair(origin, &body).await,
+            Request::Repair(body) => self.repair(origin, body).await,
             Request::Reclaim(body) => self.reclaim(origin, &body).await,
             Request::CopyRange { partition, since, from: resume_at } => {
                 self.send_chunk((partition, since, from), (resume_at, None)).await

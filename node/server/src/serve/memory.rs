@@ -39,17 +39,15 @@ pub fn resident() -> Option<(u64, u64)> {
     None
 }
 
-/// Starts a thread that calls `return_freed` while the process takes more than half of `limit`.
+/// Starts a thread that tells `set_scarce` whether the process takes more than half of `limit`.
 ///
 /// The allocator keeps freed memory for a while, which makes it cheap to use again. With values of
 /// many MiB, that is hundreds of MiB, and the limit counts them.
-pub fn return_freed_near(limit: u64, return_freed: fn()) -> std::io::Result<()> {
+pub fn return_freed_near(limit: u64, set_scarce: fn(bool)) -> std::io::Result<()> {
     let watch = move || {
         loop {
             let headroom = resident().map_or(limit, |(bytes, _)| (limit / 2).saturating_sub(bytes));
-            if headroom == 0 {
-                return_freed();
-            }
+            set_scarce(headroom == 0);
             thread::sleep(Duration::from_millis((headroom / GROWTH_BYTES_PER_MS).max(25)));
         }
     };

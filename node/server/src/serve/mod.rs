@@ -66,8 +66,9 @@ pub struct Options {
     /// Whether the node forms a cluster by itself.
     pub single_node: bool,
     pub origin: copies::VolumeOrigin,
-    /// Makes the allocator return the memory that is free to the system.
-    pub return_freed_memory: fn(),
+    /// Tells the allocator whether memory is scarce. While it is, this is called repeatedly, and the
+    /// allocator should return what is free to the system.
+    pub set_memory_scarce: fn(bool),
 }
 
 /// Runs a node until it is stopped. `faults` apply to its traffic to peers.
@@ -246,7 +247,7 @@ fn fit_to_machine(config: Config, options: &Options) -> Result<(Config, usize), 
     let cores = thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let (workers, limit) = (config.workers.threads(cores), memory::limit());
     if let Some(limit) = limit {
-        memory::return_freed_near(limit, options.return_freed_memory)
+        memory::return_freed_near(limit, options.set_memory_scarce)
             .map_err(|error| StartError::Thread(error.to_string()))?;
     }
     Ok(memory::fit(with_default_machine(config), workers, limit))
