@@ -1,7 +1,12 @@
 //! Redis errors indicate whether anything was stored, and refused commands are counted in metrics.
 
+use std::time::Duration;
+
+use futures_util::future::join_all;
 use hyper::Method;
+use kvasir::planted::Planted;
 use kvasir_tests::sim::run;
+use tokio::time::Instant;
 
 use crate::sim::database::{Database, let_merge, reply_text, sleep_secs};
 use crate::sim::redis::send_command;
@@ -50,6 +55,31 @@ fn flush_that_deleted_keys_never_returns_tryagain() {
             assert!(partial > 0, "{command} was never interrupted");
         }
         assert_eq!(database.command(0, "FLUSHDB 1").await, "-ERR syntax error");
+    });
+}
+
+#[test]
+fn keys_times_out_in_a_crowd_but_not_alone() {
+    run(async {
+        let settings = ["http.timeout=1s", "workers.count=1"];
+        let database = &Database::new(1, (3, 3), &settings, Planted::default()).await;
+        database.for_each_number(0, 4_500, "SET key# 1").await;
+        for host in 1..3 {
+            database.network_faults.set_lag(host, 0, Duration::from_millis(250));
+        }
+        let started = Instant::now();
+        assert_eq!(database.command(0, "KEYS *y7").await, "key7");
+        let alone = started.elapsed();
+        assert!(alone > Duration::from_secs(1), "{alone:?}");
+        let replies = join_all((0..16).map(|_| database.command(0, "KEYS *y7"))).await;
+        let failures = Vec::from_iter(replies.iter().filter(|reply| *reply != "key7"));
+        assert!(!failures.is_empty());
+        for reply in failures {
+            assert!(
+                reply.starts_with("-TRYAGAIN KEYS timed out") && reply.ends_with("try: SCAN"),
+                "{reply}"
+            );
+        }
     });
 }
 

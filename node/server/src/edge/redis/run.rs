@@ -62,9 +62,17 @@ pub struct RedisPort {
 /// A page of keys can take 8 MiB, so only a few clients of a worker collect a long one at a time.
 pub struct LongPages(pub(super) Semaphore);
 
+impl LongPages {
+    const MAX: usize = 8;
+
+    pub(super) fn in_use(&self) -> usize {
+        Self::MAX - self.0.available_permits()
+    }
+}
+
 impl Default for LongPages {
     fn default() -> Self {
-        Self(Semaphore::new(8))
+        Self(Semaphore::new(Self::MAX))
     }
 }
 

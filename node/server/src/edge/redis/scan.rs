@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::usage::UsageQuery;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 use super::codec::RedisReply;
 use super::command::{integer, syntax_error};
@@ -31,12 +31,16 @@ const KEYS_REPLY_MAX_BYTES: usize = 16 << 20;
 const CURSOR_SHIFT: u32 = 11;
 /// Time limit for a page, so that scanning many tombstones does not make clients time out.
 const PAGE_TIME: Duration = Duration::from_millis(100);
+/// A page usually takes no longer, including its round trips.
+const USUAL_PAGE_TIME: Duration = Duration::from_millis(200);
 /// Short, because many clients send INFO when they connect.
 const INFO_TIMEOUT: Duration = Duration::from_millis(200);
 /// A page of more keys waits for one of [`RedisPort::long_pages`].
 const SHORT_PAGE_KEYS: usize = 100;
 /// A reply of KEYS up to this size is never refused for lack of memory.
 const SHORT_REPLY_BYTES: u64 = 256 << 10;
+const KEYS_TIMED_OUT: &str =
+    "TRYAGAIN KEYS timed out, because too many clients are listing keys at once. try: SCAN";
 const PARTLY_FLUSHED: &str = "some keys may have been deleted; repeat the command";
 
 /// Returns the reply to a failed flush. `has_deleted` is true if an earlier step deleted keys.
@@ -69,22 +73,38 @@ impl RedisPort {
         bucket: &Bytes,
         (from_hash, cursor, prefix): (u64, Option<String>, &Bytes),
         limit: usize,
+        wait_left: &mut Duration,
     ) -> Result<ListPage, RedisReply> {
         let list = ListRequest::keys(bucket.clone(), from_hash, limit, self.deadline());
         let (prefix, page_time) = (prefix.clone(), Some(PAGE_TIME));
-        self.list(ListRequest { prefix, cursor, page_time, ..list }).await
+        self.list(ListRequest { prefix, cursor, page_time, ..list }, wait_left).await
     }
 
-    async fn list(&self, request: ListRequest) -> Result<ListPage, RedisReply> {
+    /// Subtracts from `wait_left` the time that the pages of other clients have cost: the wait for a
+    /// slot, and what the page takes beyond its usual time while others are read. Fails at zero.
+    async fn list(
+        &self,
+        request: ListRequest,
+        wait_left: &mut Duration,
+    ) -> Result<ListPage, RedisReply> {
         let _permit = self.gate.enter(SINGLE_WEIGHT)?;
-        let _slot = if request.limit > SHORT_PAGE_KEYS {
-            let slot = timeout(self.timeout / 2, self.long_pages.0.acquire());
-            Some(waits::on(Cause::Queue, slot).await.map_err(|_| self.gate.lack_of_memory())?)
-        } else {
-            None
-        };
         // These pages have no values, and the caller keeps one while it asks for the next.
-        Ok(ListPage { memory: Default::default(), ..self.coordinator.list(request).await? })
+        let without_memory = |page| ListPage { memory: Default::default(), ..page };
+        if request.limit <= SHORT_PAGE_KEYS {
+            return Ok(without_memory(self.coordinator.list(request).await?));
+        }
+        let until = Instant::now() + *wait_left;
+        let slot = waits::on(Cause::Queue, timeout_at(until, self.long_pages.0.acquire())).await;
+        let began = Instant::now();
+        *wait_left = until.saturating_duration_since(began);
+        if slot.is_err() || wait_left.is_zero() {
+            return Err(self.gate.lack_of_memory().into());
+        }
+        let page = self.coordinator.list(request).await?;
+        if self.long_pages.in_use() > 1 {
+            *wait_left = wait_left.saturating_sub(began.elapsed().saturating_sub(USUAL_PAGE_TIME));
+        }
+        Ok(without_memory(page))
     }
 
     /// SCAN: returns a page of keys and the next cursor.
@@ -110,10 +130,12 @@ impl RedisPort {
         let from = cursor.checked_mul(1 << CURSOR_SHIFT);
         let from = from.ok_or_else(|| RedisReply::Error("ERR invalid cursor".to_owned()))?;
         let (bucket, prefix) = (self.prepare(database).await?, literal_prefix(&pattern));
-        let mut page = self.page(&bucket, (from, None, &prefix), count).await?;
+        let wait_left = &mut (self.timeout / 2);
+        let mut page = self.page(&bucket, (from, None, &prefix), count, wait_left).await?;
         // Extend the page until its cursor differs from the request's, or the scan would loop.
         while page.next_hash.is_some_and(|next| next >> CURSOR_SHIFT == from >> CURSOR_SHIFT) {
-            let mut more = self.page(&bucket, (from, page.next.take(), &prefix), count).await?;
+            let mut more =
+                self.page(&bucket, (from, page.next.take(), &prefix), count, wait_left).await?;
             page.keys.append(&mut more.keys);
             page = ListPage { keys: page.keys, ..more };
         }
@@ -132,6 +154,8 @@ impl RedisPort {
         Ok(RedisReply::List(vec![RedisReply::text(next), RedisReply::List(keys)]))
     }
 
+    /// The timeout is a deadline for all pages together, which the time that they would take alone
+    /// extends. So a database of any size can be listed, but not by many clients at once.
     async fn for_each_page(
         &self,
         database: u8,
@@ -139,9 +163,15 @@ impl RedisPort {
         mut on_page: impl FnMut(Vec<Bytes>) -> Result<(), RedisReply>,
     ) -> Result<(), RedisReply> {
         let bucket = self.prepare(database).await?;
-        let (mut from, prefix) = (0, literal_prefix(pattern));
+        let (mut from, prefix, mut wait_left) = (0, literal_prefix(pattern), self.timeout);
         loop {
-            let page = self.page(&bucket, (from, None, &prefix), PAGE_KEYS).await?;
+            let page =
+                match self.page(&bucket, (from, None, &prefix), PAGE_KEYS, &mut wait_left).await {
+                    Err(_) if wait_left.is_zero() => {
+                        return Err(RedisReply::Error(KEYS_TIMED_OUT.into()));
+                    }
+                    page => page?,
+                };
             on_page(page.keys.into_iter().map(|listed| listed.key).collect())?;
             match page.next_hash {
                 Some(next) => from = next,
@@ -194,11 +224,12 @@ impl RedisPort {
         {
             return Ok(RedisReply::Number(usage.keys as i64));
         }
-        let (mut count, mut from) = (0, Some(0));
+        let (mut count, mut from, mut wait_left) = (0, Some(0), self.timeout / 2);
         while let Some(hash) = from {
             let permit = self.sparse_list_lock.try_lock().ok().filter(|_| hash == 0);
             let list = ListRequest::keys(bucket.clone(), hash, PAGE_KEYS, self.deadline());
-            let page = self.list(ListRequest { is_sparse: permit.is_some(), ..list }).await?;
+            let list = ListRequest { is_sparse: permit.is_some(), ..list };
+            let page = self.list(list, &mut wait_left).await?;
             (count, from) = (count + page.keys.len() as i64, page.next_hash);
         }
         Ok(RedisReply::Number(count))
