@@ -9,7 +9,7 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use super::netns;
+use super::{Cluster, netns};
 use crate::power::MissingPrerequisite;
 
 const ROOT: &str = "/sys/fs/cgroup";
@@ -120,6 +120,24 @@ impl Cgroup {
         let text = fs::read_to_string(self.dir.join("memory.events")).unwrap_or_default();
         let max = text.lines().find_map(|line| line.strip_prefix("max "));
         max.and_then(|count| count.parse().ok()).unwrap_or(0)
+    }
+}
+
+impl Cluster {
+    /// Makes each node start in a group of its own with `bytes` of memory, so that it fits its
+    /// budgets to that limit. The limits last until the groups are dropped.
+    pub fn limit_memory(
+        &mut self,
+        label: &str,
+        bytes: u64,
+    ) -> Result<Vec<Cgroup>, MissingPrerequisite> {
+        let group = |node| Cgroup::memory(&format!("{label}-{}-{node}", std::process::id()), bytes);
+        let groups: Vec<_> = (0..self.nodes.len()).map(group).collect::<Result<_, _>>()?;
+        for (node, group) in self.nodes.iter_mut().zip(&groups) {
+            let enter = format!("echo $$ >{} && exec \"$@\"", group.procs_file().display());
+            node.command_prefix = ["sh", "-c", &enter, "sh"].map(String::from).into();
+        }
+        Ok(groups)
     }
 }
 

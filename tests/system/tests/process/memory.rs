@@ -187,15 +187,10 @@ const FIELDS: usize = 20_000;
 /// Starts three nodes with 1 GiB each. Without the right to create cgroups, only the cache is sized.
 async fn limited_cluster() -> (Cluster, Vec<Cgroup>) {
     let mut cluster = Cluster::on_loopback(&["dc1"; 3], &["http.timeout=30s"]);
-    let groups = (0..3).map(|node| Cgroup::memory(&format!("collections-{node}"), 1 << 30));
-    let groups: Vec<Cgroup> = groups.collect::<Result<_, _>>().unwrap_or_else(|_| {
+    let groups = cluster.limit_memory("collections", 1 << 30).unwrap_or_else(|_| {
         cluster.set("redis.collection_cache_bytes=256MiB");
         Vec::new()
     });
-    for (node, group) in cluster.nodes.iter_mut().zip(&groups) {
-        let enter = format!("echo $$ >{} && exec \"$@\"", group.procs_file().display());
-        node.command_prefix = ["sh", "-c", &enter, "sh"].map(String::from).into();
-    }
     cluster.enable_redis();
     cluster.start_all().await;
     cluster.form(3, 3).await;

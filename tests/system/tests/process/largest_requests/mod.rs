@@ -1,6 +1,6 @@
 //! Sends every kind of request, at its largest allowed size and from 200 clients at once, to three
 //! nodes with 1 GiB each. No node may die, and each client gets an answer or a refusal. Alone, each
-//! request must be answered.
+//! request must succeed.
 //!
 //! A new kind of request gets a row in `table.rs`. Needs root on Linux, for the memory cgroups.
 
@@ -25,13 +25,7 @@ const NODES: [usize; 5] = [0, 0, 0, 1, 2];
 async fn limited_cluster() -> (Vec<Cgroup>, Cluster) {
     // Most rows last as long as the timeout.
     let mut cluster = Cluster::on_loopback(&["dc1"; 3], &["workers.count=2", "http.timeout=3s"]);
-    let group =
-        |node| Cgroup::memory(&format!("largest-{}-{node}", std::process::id()), MEMORY_BYTES);
-    let groups: Vec<_> = (0..3).map(group).collect::<Result<_, _>>().expect("memory cgroups");
-    for (node, group) in cluster.nodes.iter_mut().zip(&groups) {
-        let enter = format!("echo $$ >{} && exec \"$@\"", group.procs_file().display());
-        node.command_prefix = ["sh", "-c", &enter, "sh"].map(String::from).into();
-    }
+    let groups = cluster.limit_memory("largest", MEMORY_BYTES).expect("memory cgroups");
     cluster.enable_redis();
     cluster.start_all().await;
     cluster.form(3, 3).await;
@@ -40,19 +34,18 @@ async fn limited_cluster() -> (Vec<Cgroup>, Cluster) {
 
 async fn send(cluster: &Cluster, node: usize, request: &Request) -> Outcome {
     let servers = if request.is_http() { cluster.servers() } else { cluster.redis_servers() };
-    // The timeout of the nodes applies to each page of a `KEYS`, and 200 of those take turns.
-    let outcome = tokio::time::timeout(3 * TIMEOUT, request.send(&servers[node])).await;
-    outcome.unwrap_or_else(|_| Outcome::Wrong("no response".to_string()))
+    let outcome = tokio::time::timeout(TIMEOUT, request.send(&servers[node])).await;
+    outcome.unwrap_or_else(|_| Outcome::Invalid("no response".to_string()))
 }
 
-/// Repeats a request until it is answered, since the nodes may still be busy with earlier ones.
+/// Repeats a request until it succeeds, since the nodes may still be busy with earlier ones.
 async fn send_alone(cluster: &mut Cluster, name: &str, request: &Request) {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         let outcome = send(cluster, 0, request).await;
         check_alive(cluster, name);
         match outcome {
-            Outcome::Answered => return,
+            Outcome::Succeeded => return,
             Outcome::Refused(_) if Instant::now() < deadline => {
                 tokio::time::sleep(Duration::from_millis(200)).await;
             }
@@ -92,11 +85,13 @@ async fn run_row(cluster: &mut Cluster, values: &Values, (name, request): Row) {
     };
     let outcomes = join_all((1..=CLIENTS).map(client)).await;
     check_alive(cluster, name);
-    let wrong = outcomes.iter().find(|outcome| matches!(outcome, Outcome::Wrong(_)));
-    assert_eq!(wrong, None, "{name}");
-    let answered = outcomes.iter().filter(|outcome| **outcome == Outcome::Answered).count();
+    let invalid = outcomes.iter().find(|outcome| matches!(outcome, Outcome::Invalid(_)));
+    assert_eq!(invalid, None, "{name}");
+    let succeeded = outcomes.iter().filter(|outcome| **outcome == Outcome::Succeeded).count();
     let (peaks, all) = ([0, 1, 2].map(|node| take_peak(cluster, node)), started.elapsed() - alone);
-    println!("{name}: {alone:.1?} alone, {answered} answered in {all:.1?}, at most {peaks:?} MiB");
+    println!(
+        "{name}: {alone:.1?} alone, {succeeded} succeeded in {all:.1?}, at most {peaks:?} MiB"
+    );
 }
 
 #[test]

@@ -25,9 +25,9 @@ const REFUSING_ERRORS: [&str; 5] = [
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Outcome {
-    Answered,
+    Succeeded,
     Refused(String),
-    Wrong(String),
+    Invalid(String),
 }
 
 pub struct Request {
@@ -118,7 +118,7 @@ impl Request {
                 never = write => never,
             }
         };
-        exchange.await.unwrap_or_else(|error| Outcome::Wrong(error.to_string()))
+        exchange.await.unwrap_or_else(|error| Outcome::Invalid(error.to_string()))
     }
 }
 
@@ -138,10 +138,10 @@ async fn read_response(input: &mut Input) -> io::Result<Outcome> {
     let line = read_line(input).await?;
     Ok(match line.split(' ').nth(1).unwrap_or_default() {
         "200" | "204" | "300" | "304" | "404" => {
-            skip(input, u64::MAX).await.map(|_| Outcome::Answered)?
+            skip(input, u64::MAX).await.map(|_| Outcome::Succeeded)?
         }
         status if REFUSING_STATUSES.contains(&status) => Outcome::Refused(line),
-        _ => Outcome::Wrong(line),
+        _ => Outcome::Invalid(line),
     })
 }
 
@@ -157,9 +157,9 @@ async fn read_replies(input: &mut Input, mut expected: usize) -> io::Result<Outc
             ("*", Ok(count)) => expected += count,
             ("$", Ok(bytes)) => _ = skip(input, bytes as u64 + 2).await?,
             ("+" | ":" | "*" | "$", _) => {}
-            _ => return Ok(Outcome::Wrong(line)),
+            _ => return Ok(Outcome::Invalid(line)),
         }
         expected -= 1;
     }
-    Ok(Outcome::Answered)
+    Ok(Outcome::Succeeded)
 }
