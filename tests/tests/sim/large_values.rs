@@ -99,6 +99,40 @@ fn batches_beyond_the_response_budget_take_turns() {
     });
 }
 
+#[test]
+fn removal_beyond_the_response_budget_returns_its_value_or_leaves_it() {
+    run(async {
+        let (keys, bytes) = (48, 1_000_000);
+        let database = &cluster(5, &["http.answers_max_bytes=2MiB", "workers.count=1"]).await;
+        database.for_each_number(0, keys, &format!("SETRANGE k# {} x", bytes - 1)).await;
+        let removals = Vec::from_iter((0..keys).map(|key| format!("GETDEL k{key}")));
+        let mut refused = 0;
+        for (removal, reply) in removals.iter().zip(database.pipeline(0, &removals).await) {
+            let is_refused = reply.starts_with("-TRYAGAIN nothing was stored");
+            assert!(is_refused || reply.len() == bytes, "{removal}: {reply:.200}");
+            let again = database.command(0, removal).await;
+            assert_eq!(again.len(), if is_refused { bytes } else { 0 }, "{removal}: {again:.200}");
+            refused += usize::from(is_refused);
+        }
+        assert!((1..keys).contains(&refused), "{refused} were refused");
+    });
+}
+
+#[test]
+fn forwarded_removal_waits_for_the_memory_of_its_result() {
+    run(async {
+        let (keys, bytes) = (24, 3_000_000);
+        let database = &cluster(8, &["workers.count=1"]).await;
+        for key in 0..keys {
+            database.command(0, &format!("SETRANGE k{key} {} x", bytes - 1)).await;
+        }
+        let values = database.for_each_number(0, keys, "GETDEL k#").await;
+        assert_eq!(Vec::from_iter(values.iter().map(String::len)), vec![bytes; keys]);
+        assert!(total(database, r#"kvasir_memory_pool_waits_total{pool="forwarded"}"#).await > 0.0);
+        assert_eq!(total(database, r#"kvasir_memory_pool_bytes{pool="forwarded"}"#).await, 0.0);
+    });
+}
+
 /// Writes large values while a node is down, and checks that it gets them without a read.
 async fn check_catch_up(settings: &[&str]) -> Database {
     let (keys, bytes) = (20, 2_200_000);

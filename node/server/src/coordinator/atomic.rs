@@ -98,7 +98,7 @@ impl DraftRunner<'_, '_> {
     /// Returns the key's new state, or `None` if a `WATCH` detected a change, and the results.
     async fn run_commands(
         &mut self,
-        UpdateRequest { commands, deadline, .. }: &UpdateRequest,
+        UpdateRequest { commands, results_max_bytes, deadline, .. }: &UpdateRequest,
         draft: &Draft,
     ) -> Result<(Option<RedisKey>, InlineVec<OpResult>), AbortReason> {
         let (worker, plan, now_ms) = (self.worker, self.plan, draft.params().now_ms);
@@ -138,6 +138,7 @@ impl DraftRunner<'_, '_> {
                 .await?
                 .ok_or(AbortReason::DeadlineExceeded)?
         };
+        RequestError::check_results(bytes, *results_max_bytes)?;
         self.result_bytes += bytes;
         Ok((state.map(|(key, _)| key), results))
     }

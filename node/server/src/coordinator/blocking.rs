@@ -300,7 +300,7 @@ impl<'a> Dispatcher<'a> {
             return Err(RequestError::Moved { epoch: plan.view.epoch() });
         }
         let deadline = Instant::now() + self.timeout;
-        let request = KeyRequest::Update(UpdateRequest { bucket, key, commands, deadline });
+        let request = KeyRequest::Update(UpdateRequest::new(bucket, key, commands, deadline));
         let outcome = match plan.view.left {
             true => Box::pin(route::run(self.worker, plan.clone(), &request)).await?,
             false => serial::run_persistently(self.worker, &plan, request).await?,

@@ -114,7 +114,20 @@ pub struct UpdateRequest {
     pub key: Bytes,
     /// Executed in order.
     pub commands: InlineVec<KeyCommand>,
+    /// If the results would be larger, the request fails with [`RequestError::NoRoomForResults`].
+    pub results_max_bytes: Option<usize>,
     pub deadline: Instant,
+}
+
+impl UpdateRequest {
+    pub fn new(
+        bucket: Bytes,
+        key: Bytes,
+        commands: InlineVec<KeyCommand>,
+        deadline: Instant,
+    ) -> Self {
+        Self { bucket, key, commands, results_max_bytes: None, deadline }
+    }
 }
 
 /// A vector that stores a single item without allocating.

@@ -147,9 +147,9 @@ async fn coordinate(
         KeyRequest::Delete(delete) => {
             KeyOutcome::Delete(Box::pin(delete::delete(worker, plan, delete)).await?)
         }
-        KeyRequest::Update(update) => KeyOutcome::Update(
-            Box::pin(update::update(worker, plan, &update.commands, update.deadline)).await?,
-        ),
+        KeyRequest::Update(update) => {
+            KeyOutcome::Update(Box::pin(update::update(worker, plan, update)).await?)
+        }
     })
 }
 
@@ -160,7 +160,7 @@ impl Worker {
         let commands = [KeyCommand::from(KeyOp::Watch)].into();
         let (bucket, key) =
             (Bytes::copy_from_slice(key.bucket()), Bytes::copy_from_slice(key.key()));
-        let update = UpdateRequest { bucket, key, commands, deadline };
+        let update = UpdateRequest::new(bucket, key, commands, deadline);
         if let Err(error) = request(self, &KeyRequest::Update(update)).await {
             tracing::debug!(%error, "an empty round failed");
         }

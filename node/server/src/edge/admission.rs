@@ -22,8 +22,8 @@ const KEY_BYTES: usize = 512;
 /// Up to this many keys count as no memory, so that larger requests cannot crowd them out.
 const FEW_KEYS: usize = 256;
 
-/// The result of a write up to this size is never dropped.
-const KEPT_RESULT_BYTES: u64 = 128 << 10;
+/// The record that a put returns is never omitted up to this size.
+const KEPT_RECORD_BYTES: u64 = 128 << 10;
 
 pub fn weight_of_keys(keys: usize) -> Quota {
     let bytes = if keys > FEW_KEYS { (keys * KEY_BYTES).min(KEYS_MAX_BYTES) } else { 0 };
@@ -89,11 +89,10 @@ impl AdmissionGate {
         self.pressure.unread_bytes() < self.unread_max / 2
     }
 
-    /// Whether even the result of a write is too large to be kept. Such results may exceed the
-    /// budget, since they cannot be read again, and the pools stop further writes well before this.
-    /// Only writes that other nodes have run get here.
-    pub fn must_drop_result(&self, bytes: u64) -> bool {
-        bytes > KEPT_RESULT_BYTES
+    /// Whether a put must omit the record that it was to return, which a read can still fetch. The
+    /// pools stop such puts well before this, so only those that other nodes have run get here.
+    pub fn must_omit_record(&self, bytes: u64) -> bool {
+        bytes > KEPT_RECORD_BYTES
             && self.pressure.unread_bytes() > 2 * self.unread_max + 4 * VALUE_HARD_MAX_BYTES as u64
     }
 

@@ -182,8 +182,12 @@ fn costly_replies_and_values_stay_within_a_gibibyte() {
         }
         node.prepare(&format!("SADD many{members}")).await;
         // The client's earlier replies can use up the memory budget for its later commands.
-        let allowed_errors =
-            [&TIMEOUT_ERRORS[..], &SIZE_ERRORS, &["memory limit for responses"]].concat();
+        let allowed_errors = [
+            &TIMEOUT_ERRORS[..],
+            &SIZE_ERRORS,
+            &["memory limit for responses", "too many requests"],
+        ]
+        .concat();
         let repeat = |line: &str, count| transaction(vec![parse_command(line); count]);
         let reply = "local s = string.rep('x', 1000000) local t = {} for i = 1, 15 do t[i] = s end return t";
         for (name, commands) in [

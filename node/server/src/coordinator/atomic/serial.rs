@@ -305,7 +305,8 @@ async fn merge(
     if all.is_empty() {
         return Ok(Vec::new());
     }
-    let mut results = update::apply(worker, plan, &all, Some(before), options).await?.into_iter();
+    let mut results =
+        update::apply(worker, plan, (&all, None), Some(before), options).await?.into_iter();
     Ok(jobs
         .iter()
         .map(|job| job.request.commands().len())

@@ -19,7 +19,7 @@ impl KeyRequest {
             Self::Get(request) => KeyOutcome::Get(coordinator.get(request).await?),
             Self::Put(request) => KeyOutcome::Put(coordinator.put(request).await?),
             Self::Delete(request) => KeyOutcome::Delete(coordinator.delete(request).await?),
-            Self::Update(UpdateRequest { bucket, key, commands, deadline }) => {
+            Self::Update(UpdateRequest { bucket, key, commands, deadline, .. }) => {
                 let request = KeysRequest { bucket, keys: vec![(key, commands)], deadline };
                 let done = Cell::new(None);
                 coordinator.keys(request, &|_, outcome| done.set(Some(outcome))).await;

@@ -68,6 +68,9 @@ pub enum RequestError {
     /// Rejected early because too many requests are in flight. Retry after the given delay.
     #[error("too many requests in flight")]
     Overloaded { retry_after_ms: u64 },
+    /// The results of a write would take `bytes`, which is more than its request allows.
+    #[error("the memory limit for responses that clients have not read is reached")]
+    NoRoomForResults { bytes: usize },
     /// The token does not decode, or belongs to another cluster or key. A retry does not help.
     #[error("{reason}")]
     BadToken { reason: String },
@@ -190,6 +193,14 @@ impl RequestError {
                 | Self::HintStoreFull
                 | Self::Moved { .. }
         )
+    }
+
+    /// Fails if results of `bytes` exceed a request's limit.
+    pub(crate) fn check_results(bytes: usize, max_bytes: Option<usize>) -> Result<(), Self> {
+        match max_bytes.is_some_and(|max| bytes > max) {
+            true => Err(Self::NoRoomForResults { bytes }),
+            false => Ok(()),
+        }
     }
 
     /// Whether the request ran out of time or of replicas. Another coordinator may do better.

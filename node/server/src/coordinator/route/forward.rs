@@ -11,14 +11,16 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::quorum::ConsistencyLevel;
+use kvasir_core::redis::KeyCommand;
 use tokio::time::{Instant, sleep};
 
-use super::wire::{ForwardedRequest, ForwardedResponse};
+use super::wire::{ForwardedRequest, ForwardedResponse, WireError};
 use crate::coordinator::atomic::serial;
 use crate::coordinator::messages::inbox::{Inbox, Response};
 use crate::coordinator::messages::outbox::{Envelope, Message};
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{KeyOutcome, KeyRequest, Responders};
+use crate::coordinator::worker::memory::{UNRESERVED_BYTES, no_memory};
 use crate::coordinator::worker::metrics::Metrics;
 use crate::coordinator::worker::plan::Plan;
 use crate::coordinator::worker::queue::BatchKind;
@@ -92,9 +94,8 @@ pub(super) async fn forward_to(
     if Instant::now() + REPLY_TIME >= request.deadline() {
         return Ok(None);
     }
-    let encoded = Bytes::from(encode(&ForwardedRequest::from(request)));
     Metrics::increment(&worker.metrics.forwarded);
-    let response = exchange(worker, plan, (node, false), (request, &encoded)).await;
+    let response = exchange(worker, plan, (node, false), request).await;
     match response.map(|response| response.into_outcome(request.commands())) {
         Ok(Err(error)) if error.is_retryable_elsewhere() => Ok(None),
         Ok(outcome) => outcome.map(Some),
@@ -118,7 +119,6 @@ pub(crate) async fn forward(
     let (is_write, deadline) = (request.is_write(), request.deadline());
     let level = request.level().unwrap_or(if is_write { plan.settings.w } else { plan.settings.r });
     let tally = if is_write { plan.write_tally(level)? } else { plan.read_tally(level)? };
-    let encoded = Bytes::from(encode(&ForwardedRequest::from(request)));
     Metrics::increment(&worker.metrics.forwarded);
     let (mut refusals, mut last_error, mut newer_epoch) = (Vec::new(), None, None);
     // Cleared if an owner is full or overloaded, so that its load does not go to fallback nodes.
@@ -131,7 +131,7 @@ pub(crate) async fn forward(
         } else if node == plan.view.me {
             return Ok(Forwarded::ToSelf);
         }
-        let response = exchange(worker, plan, (node, as_fallback), (request, &encoded)).await;
+        let response = exchange(worker, plan, (node, as_fallback), request).await;
         match response.map(|response| response.into_outcome(request.commands())) {
             Ok(Err(error))
                 if error.is_retryable_elsewhere() || (!is_write && error.is_quorum_failure()) =>
@@ -179,9 +179,55 @@ pub(crate) async fn forward(
     Ok(Forwarded::Replan(epoch))
 }
 
-/// Sends the request to one node. If that finds it late although it is not, its clock was
-/// misjudged. The refusal corrects that, so the request is sent once more.
+/// Sends the request to one node, and has memory ready for its results, since those of a write
+/// cannot be fetched again. If they would be larger, the node stores nothing and reports their size.
 async fn exchange(
+    worker: &Worker,
+    plan: &Rc<Plan>,
+    to: (NodeId, bool),
+    request: &KeyRequest,
+) -> Result<ForwardedResponse, Refusal> {
+    let send_up_to = async |results_max_bytes: Option<usize>| {
+        let mut forwarded = ForwardedRequest::from(request);
+        if let Some(bytes) = results_max_bytes {
+            forwarded = forwarded.with_results_up_to(bytes);
+        }
+        let encoded = Bytes::from(encode(&forwarded));
+        drop(forwarded);
+        send(worker, plan, to, (request, &encoded)).await
+    };
+    let limit = match request {
+        KeyRequest::Update(update) if update.commands.iter().any(KeyCommand::returns_data) => {
+            update.results_max_bytes
+        }
+        _ => return send_up_to(None).await,
+    };
+    match (limit, plan.formed.ring.document().feature_level.has_10()) {
+        (None, true) => {}
+        // The receiver would ignore the limit.
+        (Some(_), false) => return Ok(Err(no_memory()).into()),
+        _ => return send_up_to(limit).await,
+    }
+    let pools = &worker.serial.memory;
+    let (mut memory, mut room) = (pools.forwarded.reservation(), UNRESERVED_BYTES);
+    loop {
+        match send_up_to(Some(room)).await? {
+            ForwardedResponse::Error(WireError::NoRoomForResults(bytes)) if bytes > room => {
+                // The margin is for a key that grows meanwhile.
+                room = bytes.saturating_add(bytes / 8);
+                if memory.wait_for(room, request.deadline()).await.is_err() || pools.is_backed_up()
+                {
+                    return Ok(ForwardedResponse::Error(WireError::NoRoomForResults(bytes)));
+                }
+            }
+            response => return Ok(response),
+        }
+    }
+}
+
+/// If the node finds the request late although it is not, its clock was misjudged. The refusal
+/// corrects that, so the request is sent once more.
+async fn send(
     worker: &Worker,
     plan: &Rc<Plan>,
     (node, as_fallback): (NodeId, bool),

@@ -65,7 +65,9 @@ pub(crate) async fn run(worker: &Worker, mut request: KeysRequest, on_result: Re
         let writes = FuturesUnordered::from_iter(writes.into_iter().map(|(index, plan)| {
             let ((key, commands), bucket) =
                 (std::mem::take(&mut keys[index]), request.bucket.clone());
-            let update = KeyRequest::Update(UpdateRequest { bucket, key, commands, deadline });
+            let results_max_bytes = worker.serial.memory.results_max_bytes(&commands);
+            let update = UpdateRequest { bucket, key, commands, results_max_bytes, deadline };
+            let update = KeyRequest::Update(update);
             async move {
                 let write = async {
                     match route::run(worker, plan, &update).await {

@@ -49,6 +49,11 @@ enum ForwardedOp {
         conditions: Conditions,
     },
     DeleteIf(Conditions),
+    /// From feature level 10.
+    UpdateUpTo {
+        commands: Vec<KeyCommand>,
+        results_max_bytes: usize,
+    },
 }
 
 impl From<&KeyRequest> for ForwardedRequest {
@@ -93,6 +98,12 @@ impl From<&KeyRequest> for ForwardedRequest {
 }
 
 impl ForwardedRequest {
+    /// Makes the receiver refuse an update whose results would be larger. Needs feature level 10.
+    pub(super) fn with_results_up_to(self, results_max_bytes: usize) -> Self {
+        let ForwardedOp::Update { commands } = self.op else { return self };
+        Self { op: ForwardedOp::UpdateUpTo { commands, results_max_bytes }, ..self }
+    }
+
     /// Converts to the client request. Fails if this version cannot parse the consistency level.
     pub fn into_request(self, deadline: Instant) -> Result<KeyRequest, LevelError> {
         let level: Option<ConsistencyLevel> = self.level.map(|l| l.parse()).transpose()?;
@@ -136,12 +147,15 @@ impl ForwardedRequest {
                 durability,
                 deadline,
             }),
-            ForwardedOp::Update { commands } => KeyRequest::Update(UpdateRequest {
-                bucket,
-                key,
-                commands: commands.into(),
-                deadline,
-            }),
+            ForwardedOp::Update { commands } => {
+                KeyRequest::Update(UpdateRequest::new(bucket, key, commands.into(), deadline))
+            }
+            ForwardedOp::UpdateUpTo { commands, results_max_bytes } => {
+                KeyRequest::Update(UpdateRequest {
+                    results_max_bytes: Some(results_max_bytes),
+                    ..UpdateRequest::new(bucket, key, commands.into(), deadline)
+                })
+            }
         })
     }
 }
@@ -223,6 +237,8 @@ pub enum WireError {
     ),
     /// Owners, replicas. From feature level 10.
     OwnersUnreachable(u32, u32),
+    /// The bytes of the results. From feature level 10.
+    NoRoomForResults(usize),
 }
 
 /// Decodes a last field that may be absent.
@@ -281,6 +297,7 @@ impl From<RequestError> for WireError {
             E::NotFormed => Self::NotFormed,
             E::NotServing { reason } => Self::NotServing(reason),
             E::Moved { epoch } => Self::Moved(epoch),
+            E::NoRoomForResults { bytes } => Self::NoRoomForResults(bytes),
             E::BadValue { reason } => Self::BadValue(reason),
             E::NoMajority { acks, required, may_be_stored } => {
                 Self::NoMajority(acks, required, may_be_stored)
@@ -346,6 +363,7 @@ impl From<WireError> for RequestError {
             WireError::OwnersUnreachable(owners, replicas) => {
                 Self::OwnersUnreachable { owners, replicas }
             }
+            WireError::NoRoomForResults(bytes) => Self::NoRoomForResults { bytes },
             WireError::NotFormed => Self::NotFormed,
             WireError::NotServing(reason) => Self::NotServing { reason },
             WireError::Moved(epoch) => Self::Moved { epoch },

@@ -87,7 +87,7 @@ impl<'a> Exclusive<'a> {
     ) -> Result<InlineVec<OpResult>, RequestError> {
         let deadline = self.next_deadline()?;
         let [bucket, key] = [plan.key.bucket(), plan.key.key()].map(Bytes::copy_from_slice);
-        let update = UpdateRequest { bucket, key, commands, deadline };
+        let update = UpdateRequest::new(bucket, key, commands, deadline);
         let request = KeyRequest::Update(update);
         let outcome = if self.turn.is_some() {
             let (jobs, start) = ([Job::new(request).0], self.round_start().await);

@@ -93,7 +93,7 @@ impl<'a> HeldKey<'a> {
             (&*self.plan, &mut self.fork.draft, self.lock.next_deadline()?);
         let [bucket, key] = [plan.key.bucket(), plan.key.key()].map(Bytes::copy_from_slice);
         let (job, _) =
-            Job::new(KeyRequest::Update(UpdateRequest { bucket, key, commands, deadline }));
+            Job::new(KeyRequest::Update(UpdateRequest::new(bucket, key, commands, deadline)));
         let memory = &mut worker.serial.memory.rounds.reservation();
         loop {
             let clock = draft.script_clock(self.now_us);

@@ -38,6 +38,10 @@ pub(crate) async fn run(
     if names.len() > KEYS_MAX {
         return Err(too_large());
     }
+    // Once the commands have run, their results are kept whatever their size.
+    if worker.serial.memory.is_backed_up() {
+        return Err(no_memory().into());
+    }
     for name in names {
         locks.push(Exclusive::acquire(worker, name, request.timeout).await?);
     }

@@ -10,6 +10,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
+use kvasir_core::redis::KeyCommand;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 
@@ -21,6 +22,10 @@ use crate::replica::HeldMemory;
 pub(crate) const UNRESERVED_BYTES: usize = 64 << 10;
 /// Lets two values of the largest size be in use at once.
 const POOL_MIN_BYTES: usize = 34 << 20;
+/// Well below what a peer queues for one connection, beyond which it would drop a response.
+const FORWARDED_BYTES: usize = 16 << 20;
+/// A command may return this much however many responses are unread.
+const SMALL_RESULT_BYTES: usize = 256;
 
 /// The pools that the workers of a node share.
 pub struct MemoryPools {
@@ -28,6 +33,8 @@ pub struct MemoryPools {
     pub(crate) pages: MemoryPool,
     /// For the keys that renames and copies hold between their rounds.
     pub(crate) transfers: MemoryPool,
+    /// For the results of writes that other nodes run for this one.
+    pub(crate) forwarded: MemoryPool,
     /// For the records that reads hold.
     pub(crate) reads: MemoryPool,
     /// For the results of non-atomic commands.
@@ -43,6 +50,7 @@ impl MemoryPools {
         Self {
             pages: MemoryPool::new(bytes, UNRESERVED_BYTES),
             transfers: MemoryPool::new(POOL_MIN_BYTES, UNRESERVED_BYTES),
+            forwarded: MemoryPool::new(FORWARDED_BYTES, UNRESERVED_BYTES),
             reads: MemoryPool::new(bytes, 4 << 10),
             results: MemoryPool::new(64 << 20, UNRESERVED_BYTES),
             // This counts each value once, although a Paxos round holds about six copies.
@@ -60,11 +68,23 @@ impl MemoryPools {
         self
     }
 
+    /// See [`Self::refusing_while`].
+    pub(crate) fn is_backed_up(&self) -> bool {
+        self.rounds.is_backed_up()
+    }
+
+    /// Returns the limit on the results of a client's write, which are never dropped once it has run.
+    pub(crate) fn results_max_bytes(&self, commands: &[KeyCommand]) -> Option<usize> {
+        (commands.iter().any(KeyCommand::returns_data) && self.is_backed_up())
+            .then_some(commands.len() * SMALL_RESULT_BYTES)
+    }
+
     /// Returns each pool with its name in the metrics.
-    pub fn all(&self) -> [(&'static str, &MemoryPool); 5] {
+    pub fn all(&self) -> [(&'static str, &MemoryPool); 6] {
         [
             ("pages", &self.pages),
             ("transfers", &self.transfers),
+            ("forwarded", &self.forwarded),
             ("reads", &self.reads),
             ("results", &self.results),
             ("rounds", &self.rounds),
@@ -94,6 +114,10 @@ impl MemoryPool {
     fn new(total: usize, free_bytes: usize) -> Self {
         let (available, (waits, refusals)) = (Semaphore::new(total).into(), Default::default());
         Self { available, total, free_bytes, is_backed_up: None, waits, refusals }
+    }
+
+    fn is_backed_up(&self) -> bool {
+        self.is_backed_up.as_ref().is_some_and(|holds| holds())
     }
 
     pub fn max_bytes(&self) -> usize {
@@ -150,8 +174,7 @@ impl MemoryPool {
         let acquire = self.available.clone().acquire_many_owned(self.permits(bytes) as u32);
         let acquire = waits::on(Cause::Queue, timeout_at(until, acquire));
         let permit = Box::pin(acquire).await.ok().and_then(Result::ok);
-        let is_backed_up = self.is_backed_up.as_ref().is_some_and(|holds| holds());
-        let Some(permit) = permit.filter(|_| !is_backed_up) else {
+        let Some(permit) = permit.filter(|_| !self.is_backed_up()) else {
             self.refusals.fetch_add(1, Relaxed);
             return Err(no_memory());
         };

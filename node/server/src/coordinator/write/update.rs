@@ -16,8 +16,8 @@ use super::commands::{
 use super::overwrite;
 use crate::coordinator::read::quorum_read::KnownDigest;
 use crate::coordinator::read::read_with;
-use crate::coordinator::request::InlineVec;
 use crate::coordinator::request::error::RequestError;
+use crate::coordinator::request::{InlineVec, UpdateRequest};
 use crate::coordinator::worker::Worker;
 use crate::coordinator::worker::latency::SLOW;
 use crate::coordinator::worker::plan::{Plan, QuorumOptions};
@@ -26,15 +26,14 @@ use crate::replica::{KeyState, WriteContent, WriteIntent};
 pub(crate) async fn update(
     worker: &Worker,
     plan: &Rc<Plan>,
-    commands: &[KeyCommand],
-    deadline: Instant,
+    UpdateRequest { commands, results_max_bytes, deadline, .. }: &UpdateRequest,
 ) -> Result<InlineVec<OpResult>, RequestError> {
-    let options = &plan.write_options(None, None, None, deadline);
+    let options = &plan.write_options(None, None, None, *deadline);
     let before = match are_blind(commands) {
         true => None,
         false => Some(read_before(worker, plan, options, (None, Instant::now())).await?),
     };
-    apply(worker, plan, commands, before, options).await
+    apply(worker, plan, (commands, *results_max_bytes), before, options).await
 }
 
 /// Reads the key from a quorum, ahead of a write with these options. The `known` part of the read
@@ -68,7 +67,7 @@ fn has_expired_within(worker: &Worker, state: &KeyState, age: Duration) -> bool 
 pub(crate) async fn apply(
     worker: &Worker,
     plan: &Rc<Plan>,
-    commands: &[KeyCommand],
+    (commands, results_max_bytes): (&[KeyCommand], Option<usize>),
     before: Option<KeyState>,
     options: &QuorumOptions,
 ) -> Result<InlineVec<OpResult>, RequestError> {
@@ -82,11 +81,13 @@ pub(crate) async fn apply(
             worker.key_limits(),
         ),
         false => {
+            let commands = (commands, results_max_bytes);
             return Box::pin(apply_sliced(worker, plan, commands, (state, was_read), options))
                 .await;
         }
     };
     drop(state.set);
+    RequestError::check_results(results.iter().map(OpResult::bytes).sum(), results_max_bytes)?;
     let intent = change.map(|change| intent_from_change(change, was_read));
     if let Some(intent) = intent {
         overwrite::write(worker, plan, &mut with_plan(plan, intent), options).await?;
@@ -98,7 +99,7 @@ pub(crate) async fn apply(
 async fn apply_sliced(
     worker: &Worker,
     plan: &Rc<Plan>,
-    commands: &[KeyCommand],
+    (commands, results_max_bytes): (&[KeyCommand], Option<usize>),
     (state, was_read): (KeyState, bool),
     options: &QuorumOptions,
 ) -> Result<InlineVec<OpResult>, RequestError> {
@@ -117,6 +118,7 @@ async fn apply_sliced(
             None => return Err(plan.deadline_error(false)),
         };
     drop(state.set);
+    RequestError::check_results(results.iter().map(OpResult::bytes).sum(), results_max_bytes)?;
     if let Some(change) = change {
         let mut intent = with_plan(plan, intent_from_change(change, was_read));
         overwrite::write(worker, plan, &mut intent, options).await?;

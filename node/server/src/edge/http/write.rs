@@ -89,7 +89,7 @@ pub fn problem(error: &RequestError, is_write: bool) -> Problem {
         RequestError::OwnersUnreachable { .. } => Code::OwnersUnreachable,
         RequestError::ConditionFailed { .. } => Code::PreconditionFailed,
         RequestError::Deadline { .. } => Code::Deadline,
-        RequestError::Overloaded { .. } => Code::Overloaded,
+        RequestError::Overloaded { .. } | RequestError::NoRoomForResults { .. } => Code::Overloaded,
         RequestError::BadToken { .. } => Code::BadContext,
         RequestError::BadCursor { .. } => Code::BadCursor,
         RequestError::ContextRejected { .. } => Code::ContextRefused,

@@ -329,8 +329,9 @@ impl PipelineResults {
         // A write's result bypasses the budget, because the replaced value cannot be read again.
         let budget =
             if bytes > 0 && !command.writes { gate.check_response_budget() } else { Ok(()) };
-        let fits =
-            result.as_ref().is_none_or(|result| has_room((result, bytes), &self.reply_bytes, gate));
+        let fits = result.as_ref().is_none_or(|result| {
+            has_room((result, bytes), command.writes, &self.reply_bytes, gate)
+        });
         let failure = match budget {
             Ok(()) if fits => {
                 self.reply_bytes.add(bytes);
@@ -472,21 +473,17 @@ mod tests {
     }
 
     #[test]
-    fn large_result_of_a_write_is_dropped_only_far_beyond_the_limit() {
+    fn result_of_a_write_is_kept_far_beyond_the_limits() {
         let gate = gate();
-        let is_dropped = |bytes| {
-            let previous = Some(Bytes::from(vec![b'v'; bytes]));
-            let result =
-                OpResult { kind: Some(RedisType::String), previous, ..OpResult::default() };
-            let mut results = results(&gate, &["GETDEL a"], |_| Ok(result.clone()));
-            results.commands.remove(0).into_reply()
-                == CommandFailure::ReplyTooLarge { wrote: true }.into()
-        };
-        let others = UnreadBytes::new(gate.pressure().responses());
-        others.add(32 << 20);
-        assert!(!is_dropped(1 << 20));
-        others.add(64 << 20);
-        assert!(is_dropped(1 << 20) && !is_dropped(1 << 10));
+        let (value, others) =
+            (Bytes::from(vec![b'v'; 16 << 20]), UnreadBytes::new(gate.pressure().responses()));
+        others.add(1 << 30);
+        let previous = Some(value.clone());
+        let result = OpResult { kind: Some(RedisType::String), previous, ..OpResult::default() };
+        let results = results(&gate, &["GETDEL a", "GETDEL b", "GETDEL c"], |_| Ok(result.clone()));
+        for command in results.commands {
+            assert!(command.into_reply() == RedisReply::Bytes(value.clone()));
+        }
     }
 
     #[test]

@@ -24,6 +24,8 @@ use crate::time_slice::pause;
 const SMALL_BYTES: usize = 256;
 /// A keyless command's reply above this size is refused while the response budget is exhausted.
 const LARGE_BYTES: usize = 128 << 10;
+/// The reply to a write is never dropped if it is at most this many times as large as its results.
+const WRITE_REPLY_GROWTH_MAX: usize = 4;
 
 impl From<BudgetExceeded> for RedisReply {
     fn from(error: BudgetExceeded) -> Self {
@@ -54,15 +56,16 @@ fn size(reply: &RedisReply) -> usize {
     size_of::<RedisReply>() + contents
 }
 
-/// Returns whether a result of `bytes` fits in addition to those counted in `reply_bytes`.
+/// Returns whether a result of `bytes` fits in addition to those counted in `reply_bytes`. That of a
+/// write always does: it cannot be read again, and the coordinator limits it before the write.
 pub(super) fn has_room(
     (result, bytes): (&OpResult, u64),
+    wrote: bool,
     reply_bytes: &UnreadBytes,
     gate: &AdmissionGate,
 ) -> bool {
     result.output != Output::Withheld
-        && !gate.must_drop_result(bytes)
-        && (bytes <= SMALL_BYTES as u64 || reply_bytes.bytes().0 + bytes <= limit(gate))
+        && (wrote || bytes <= SMALL_BYTES as u64 || reply_bytes.bytes().0 + bytes <= limit(gate))
 }
 
 /// Returns the reply to a keyless command if there is memory for it, and an error otherwise. In a
@@ -129,7 +132,9 @@ impl<'a> CostlyReplies<'a> {
         let (bytes, limit) = (size(&output), limit(self.gate));
         let added = bytes.saturating_sub(counted) as u64;
         let exceeds = added > SMALL_BYTES as u64 && self.reply_bytes.bytes().0 + added > limit;
-        if exceeds || bytes as u64 > limit {
+        // Of the writes, only a script has a reply that is much larger than its result.
+        let is_kept = wrote && bytes <= WRITE_REPLY_GROWTH_MAX * counted;
+        if !is_kept && (exceeds || bytes as u64 > limit) {
             return CommandFailure::ReplyTooLarge { wrote }.into();
         }
         self.reply_bytes.add(added);

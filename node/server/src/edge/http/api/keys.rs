@@ -182,7 +182,7 @@ impl Api {
         match self.coordinator.put(put).await {
             Ok(mut outcome) => {
                 let bytes = |returned: &GetOutcome| returned.set.stored_bytes() as u64;
-                outcome.returned.take_if(|returned| self.gate.must_drop_result(bytes(returned)));
+                outcome.returned.take_if(|returned| self.gate.must_omit_record(bytes(returned)));
                 Ok(write::put_response(&outcome, format))
             }
             Err(error) => Err(write::problem(&error, true)),

@@ -7,6 +7,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::*;
+use crate::backpressure::UnreadBytes;
 use crate::edge::accept::Accept;
 use crate::remote::RemoteClient;
 
@@ -173,6 +174,32 @@ fn unread_response_memory_is_bounded() {
         drop(clients);
         sleep(Duration::from_millis(10)).await;
         assert_eq!((harness.get("/v1/kv/b/k", "").await.status, unread()), (200, 0));
+    });
+}
+
+#[test]
+fn put_omits_a_large_record_if_responses_pile_up_while_it_runs() {
+    run(async {
+        let harness = Harness::with_limits(HttpLimits::default());
+        harness.memory.delay.set(Duration::from_millis(100));
+        for (bytes, unread, status) in
+            [(900_000, 0, 200), (10, 1 << 30, 200), (900_000, 1 << 30, 204)]
+        {
+            let (path, value) = (format!("/v1/kv/b/{bytes}-{unread}"), "v".repeat(bytes));
+            let (target, others) =
+                (format!("{path}?returnbody=true"), UnreadBytes::new(harness.pressure.responses()));
+            let pile_up = async {
+                sleep(Duration::from_millis(50)).await;
+                others.add(unread);
+            };
+            let (put, ()) = tokio::join!(harness.put(&target, "", &value), pile_up);
+            assert_eq!(
+                (put.status, put.text().len()),
+                (status, if status == 200 { bytes } else { 0 })
+            );
+            others.clear();
+            assert!(harness.get(&path, "").await.text() == value);
+        }
     });
 }
 
