@@ -51,6 +51,9 @@ pub enum Edit<D: ?Sized> {
     Put(Bytes, Arc<D>),
     /// Appends a fragment to the value. The decoded form describes the whole result.
     Append(Bytes, Arc<D>),
+    /// Like [`Change::Put`], but does not store again the [end](crate::shared_end_bytes) that the
+    /// value shares with the old one. Reads then need both, so this suits a short-lived value.
+    Splice(Bytes),
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -91,6 +94,7 @@ impl<D: Decoded> Edit<D> {
     pub(crate) fn into_dyn(self) -> Edit<dyn Decoded> {
         match self {
             Self::Plain(change) => Edit::Plain(change),
+            Self::Splice(value) => Edit::Splice(value),
             Self::Put(value, decoded) => Edit::Put(value, decoded),
             Self::Append(fragment, decoded) => Edit::Append(fragment, decoded),
         }

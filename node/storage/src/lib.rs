@@ -53,4 +53,5 @@ pub use store::{
 };
 pub use table::Compression;
 pub use ticket::{Abandon, Completer, Ticket};
+pub use version::shared_end_bytes;
 pub use volume::Volume;

@@ -2,18 +2,26 @@
 //!
 //! A change is a whole value, an erase marker, or a *fragment* that was appended to the value. A
 //! fragment names its predecessor by sequence number, so a missing one is always noticed.
+//!
+//! A *splice* is a fragment that also replaces the beginning of the value. Its bytes are `cut u32 |
+//! head length u32 | head | tail`, little endian: it appends the tail, and then replaces the first
+//! `cut` bytes with the head.
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
+use std::collections::VecDeque;
 
 /// Marks a fragment in the sequence number of a table's entry.
 pub(crate) const FRAGMENT_BIT: u64 = 1 << 63;
+/// Marks a splice in [`Version::predecessor`].
+pub(crate) const SPLICE_BIT: u64 = 1 << 63;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Version {
     pub(crate) sequence: u64,
     /// `None` is an erase marker.
     pub(crate) value: Option<Bytes>,
-    /// For a fragment, the sequence number of the version that it extends. Otherwise 0.
+    /// For a fragment, the sequence number of the version that it extends, with [`SPLICE_BIT`]
+    /// for a splice. Otherwise 0.
     pub(crate) predecessor: u64,
 }
 
@@ -54,26 +62,101 @@ impl Version {
         self.predecessor != 0
     }
 
-    /// Prepends predecessors for as long as `older` returns the version with the sequence number
-    /// that it is given. The result is still a fragment unless that reaches a whole value.
-    pub(crate) fn joined(mut self, mut older: impl FnMut(u64) -> Option<Self>) -> Self {
-        let mut pieces = Vec::new();
-        while self.is_fragment()
-            && let Some(Self { sequence, value: Some(piece), predecessor }) =
-                older(self.predecessor)
-            && sequence == self.predecessor
-            && predecessor < sequence
-        {
-            pieces.push(piece);
-            self.predecessor = predecessor;
-        }
-        if !pieces.is_empty() {
-            pieces.reverse();
-            pieces.extend(self.value);
-            self.value = Some(pieces.concat().into());
-        }
-        self
+    pub(crate) fn is_splice(&self) -> bool {
+        self.predecessor & SPLICE_BIT != 0
     }
+
+    /// Returns the sequence number of the version that a fragment extends.
+    pub(crate) fn extends(&self) -> u64 {
+        self.predecessor & !SPLICE_BIT
+    }
+
+    /// Joins predecessors for as long as `older` returns the version with the sequence number
+    /// that it is given. The result is still a fragment unless that reaches a whole value.
+    pub(crate) fn joined(self, mut older: impl FnMut(u64) -> Option<Self>) -> Self {
+        let (mut extends, mut chain) = (self.extends(), Vec::new());
+        while extends != 0
+            && let Some(version) = older(extends)
+            && version.sequence == extends
+            && version.extends() < extends
+            && let Some(splice) = Splice::of(&version)
+        {
+            chain.push(splice);
+            extends = version.extends();
+        }
+        if chain.is_empty() {
+            return self;
+        }
+        let Some(own) = Splice::of(&self) else { return self };
+        let (mut cut, mut head, mut tail) = (0, VecDeque::new(), VecDeque::new());
+        for splice in chain.into_iter().rev().chain([own]) {
+            cut += cut_front(&mut head, splice.cut);
+            if !splice.head.is_empty() {
+                head.push_front(splice.head);
+            }
+            tail.push_back(splice.tail);
+        }
+        if extends == 0 {
+            cut_front(&mut tail, cut);
+        } else if cut > 0 || !head.is_empty() {
+            head.push_front(splice_header(cut, head.iter().map(Bytes::len).sum()));
+            extends |= SPLICE_BIT;
+        }
+        let value = Vec::from_iter(head.into_iter().chain(tail)).concat();
+        Self { sequence: self.sequence, value: Some(value.into()), predecessor: extends }
+    }
+}
+
+/// Any version as a splice. A whole value is the tail of an empty one.
+struct Splice {
+    cut: usize,
+    head: Bytes,
+    tail: Bytes,
+}
+
+impl Splice {
+    /// Returns `None` for an erase marker or a malformed splice.
+    fn of(version: &Version) -> Option<Self> {
+        let mut tail = version.value.clone()?;
+        if !version.is_splice() {
+            return Some(Self { cut: 0, head: Bytes::new(), tail });
+        }
+        let cut = tail.try_get_u32_le().ok()? as usize;
+        let length = tail.try_get_u32_le().ok()? as usize;
+        let head = (length <= tail.len()).then(|| tail.split_to(length))?;
+        Some(Self { cut, head, tail })
+    }
+}
+
+/// Removes the first `bytes` of `pieces`, and returns by how many they fell short.
+fn cut_front(pieces: &mut VecDeque<Bytes>, mut bytes: usize) -> usize {
+    while let Some(piece) = pieces.pop_front_if(|piece| piece.len() <= bytes) {
+        bytes -= piece.len();
+    }
+    if let Some(piece) = pieces.front_mut() {
+        piece.advance(std::mem::take(&mut bytes));
+    }
+    bytes
+}
+
+fn splice_header(cut: usize, head_bytes: usize) -> Bytes {
+    [cut as u32, head_bytes as u32].map(u32::to_le_bytes).concat().into()
+}
+
+/// Returns the length of the end that two values have in common.
+pub fn shared_end_bytes(old: &[u8], new: &[u8]) -> usize {
+    const BLOCK: usize = 128;
+    let blocks = old.rchunks_exact(BLOCK).zip(new.rchunks_exact(BLOCK));
+    let matched = BLOCK * blocks.take_while(|(old, new)| old == new).count();
+    let bytes = old.iter().rev().zip(new.iter().rev()).skip(matched);
+    matched + bytes.take_while(|(old, new)| old == new).count()
+}
+
+/// Returns the splice that turns `old` into `new`.
+pub(crate) fn encode_splice(old: &[u8], new: &[u8]) -> Bytes {
+    let shared = shared_end_bytes(old, new);
+    let head = &new[..new.len() - shared];
+    [&splice_header(old.len() - shared, head.len()), head].concat().into()
 }
 
 /// Returns a fragment as the log and tables store it.

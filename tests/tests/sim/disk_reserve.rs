@@ -10,14 +10,13 @@ use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::Crash;
 use kvasir_storage::{Disk, Space};
 use kvasir_tests::load::http::{HttpRequest, HttpResponse};
-use kvasir_tests::load::resp::Reply;
 use kvasir_tests::sim::{Sim, run};
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use crate::sim::database::{Database, sleep_secs};
+use crate::sim::database::{Database, reply_text, sleep_secs};
 
 const VOLUME_BYTES: u64 = 24 << 20;
 const RESERVE_BYTES: f64 = (VOLUME_BYTES / 8) as f64;
@@ -25,6 +24,8 @@ const RESERVE_BYTES: f64 = (VOLUME_BYTES / 8) as f64;
 const SMALL: usize = 2;
 /// More than fit on the small volume.
 const KEYS: u64 = 2_400;
+/// At this level, the vote for a delete stores the value again.
+const LEVEL_9: &[&str] = &["node.feature_level_max=9"];
 
 async fn send(sim: &Sim, host: usize, method: Method, path: &str, body: Vec<u8>) -> HttpResponse {
     let mut request = HttpRequest::new(method, path);
@@ -69,13 +70,14 @@ async fn cluster_with_full_node() -> Sim {
     let sim = cluster(Planted::default(), 0..KEYS).await;
     assert_eq!(sim.metric(SMALL, "kvasir_disk_full").await, 1.0);
     assert_eq!(sim.metric(SMALL, "kvasir_disk_reserve_bytes").await, RESERVE_BYTES);
-    take_free_space(&sim);
+    take_free_space(&sim, SMALL);
     sim
 }
 
-fn take_free_space(sim: &Sim) {
-    let Space { free, .. } = sim.disk(SMALL).space(Path::new("")).expect("a disk");
-    sim.disk(SMALL).plant(Path::new("data/other"), &vec![0; free as usize]);
+fn take_free_space(sim: &Sim, host: usize) {
+    let disk = sim.disk(host);
+    let Space { free, .. } = disk.space(Path::new("")).expect("a disk");
+    disk.plant(Path::new(&format!("data/other{}", disk.total_calls())), &vec![0; free as usize]);
 }
 
 async fn assert_gets_room(sim: &Sim) {
@@ -152,7 +154,7 @@ fn node_starts_on_a_disk_without_a_free_byte() {
         let mut sim = cluster(Planted::default(), 0..100).await;
         sim.crash(SMALL, Crash::DropAll).await;
         sim.disk(SMALL).set_capacity(Some(VOLUME_BYTES));
-        take_free_space(&sim);
+        take_free_space(&sim, SMALL);
         sim.start(SMALL);
         sim.wait_until_ready(SMALL).await;
         assert_eq!(sim.metric(SMALL, "kvasir_disk_full").await, 1.0);
@@ -165,7 +167,7 @@ fn document_fits_on_a_disk_without_a_free_byte() {
     let keeps_up = |planted| {
         run(async {
             let sim = cluster(planted, 0..10).await;
-            take_free_space(&sim);
+            take_free_space(&sim, SMALL);
             declare_bucket(&sim).await;
             assert_eq!(readiness(&sim).await.status, 200);
             sim.document(SMALL) == sim.document(0)
@@ -207,95 +209,167 @@ fn only_replica_reports_its_full_disk() {
 }
 
 /// A file system soon frees a removed file by itself, whereas the simulated disk waits for a sync.
-fn commit_journal_regularly(sim: &Sim) {
-    let disk = sim.disk(0).clone();
+fn commit_journal_regularly(sim: &Sim, host: usize) {
+    let disk = sim.disk(host).clone();
     tokio::spawn(async move {
         loop {
-            disk.sync_dir(Path::new("data/store/tables")).expect("a directory");
+            for dir in ["data/store/tables", "data/store/log"] {
+                _ = disk.sync_dir(Path::new(dir));
+            }
             sleep(Duration::from_millis(20)).await;
         }
     });
 }
 
-/// Returns one node with Redis strings of these sizes, `k0` and so on, and without a free byte.
-async fn full_database(sizes: &[usize]) -> Database {
-    let mut sim = Sim::new(7, 1, &[]);
+/// Returns a cluster of small volumes, in which every node has every key.
+async fn small_database(hosts: usize, settings: &[&str]) -> Database {
+    let mut sim = Sim::new(7, hosts, settings);
     sim.redis = true;
-    sim.disk(0).set_capacity(Some(VOLUME_BYTES));
-    sim.form(1).await;
-    commit_journal_regularly(&sim);
-    for (number, bytes) in sizes.iter().enumerate() {
-        let (key, value) = (format!("k{number}"), value_of(*bytes, number as u64));
-        let set = [vec![Bytes::from("SET"), key.into(), value.into()]];
-        let replies = sim.redis_client(Duration::from_secs(20)).send("n0:6379", &set).await;
-        assert!(matches!(replies.as_deref(), Ok([Reply::Simple(_)])), "{replies:?}");
-        sleep(Duration::from_millis(100)).await;
-    }
-    // This write closes the log segment of the last string, whose space would be freed later.
-    assert_eq!(send(&sim, 0, Method::PUT, &path(0), value(0)).await.status, 204);
-    for _ in 0..2 {
-        sleep_secs(3).await;
-        let Space { free, .. } = sim.disk(0).space(Path::new("")).expect("a disk");
-        sim.disk(0).plant(Path::new(&format!("data/other{free}")), &vec![0; free as usize]);
-    }
-    sleep_secs(2).await;
+    (0..hosts).for_each(|host| sim.disk(host).set_capacity(Some(VOLUME_BYTES)));
+    sim.form(hosts).await;
+    (0..hosts).for_each(|host| commit_journal_regularly(&sim, host));
     Database(sim)
 }
 
+async fn set(sim: &Sim, number: usize, bytes: usize) -> String {
+    let (key, value) = (format!("k{number}"), value_of(bytes, number as u64));
+    let set = [vec![Bytes::from("SET"), key.into(), value.into()]];
+    let replies = sim.redis_client(Duration::from_secs(20)).send("n0:6379", &set).await;
+    reply_text(&replies.expect("a reply")[0])
+}
+
+/// Stores Redis strings of these sizes, `k0` and so on.
+async fn set_strings(sim: &Sim, sizes: &[usize]) {
+    for (number, bytes) in sizes.iter().enumerate() {
+        assert_eq!(set(sim, number, *bytes).await, "OK");
+        sleep(Duration::from_millis(100)).await;
+    }
+}
+
+/// Leaves no node a free byte.
+async fn fill_volumes(sim: &Sim) {
+    // This write closes the log segment of the last value, whose space would be freed later.
+    assert_eq!(send(sim, 0, Method::PUT, &path(0), value(0)).await.status, 204);
+    for _ in 0..2 {
+        sleep_secs(3).await;
+        (0..sim.servers().len()).for_each(|host| take_free_space(sim, host));
+    }
+    sleep_secs(2).await;
+}
+
+/// Returns one node with Redis strings of these sizes, and without a free byte.
+async fn full_database(sizes: &[usize], settings: &[&str]) -> Database {
+    let database = small_database(1, settings).await;
+    set_strings(&database, sizes).await;
+    fill_volumes(&database).await;
+    database
+}
+
+async fn assert_takes_values_soon(database: &Database) {
+    sleep_secs(10).await;
+    assert_eq!(database.command(0, "SET new value").await, "OK");
+}
+
 #[test]
-fn pipelined_dels_of_large_strings_take_turns_on_a_full_disk() {
+fn pipelined_dels_of_large_strings_succeed_on_a_full_disk() {
+    for settings in [&[], LEVEL_9] {
+        run(async {
+            let database = full_database(&[600_000; 20], settings).await;
+            assert_eq!(database.for_each_number(0, 20, "DEL k#").await, ["1"; 20]);
+            assert_takes_values_soon(&database).await;
+        });
+    }
+}
+
+#[test]
+fn del_of_a_string_larger_than_the_reserve_succeeds_on_full_disks() {
+    for (hosts, command) in [(1, "DEL k0"), (3, "UNLINK k0")] {
+        run(async {
+            let database = small_database(hosts, &[]).await;
+            set_strings(&database, &[5_000_000]).await;
+            fill_volumes(&database).await;
+            assert_eq!(database.command(0, command).await, "1");
+            assert_eq!(database.command(hosts - 1, "EXISTS k0").await, "0");
+            assert_takes_values_soon(&database).await;
+        });
+    }
+}
+
+#[test]
+fn del_of_a_collection_larger_than_the_reserve_succeeds_on_a_full_disk() {
+    // The first hash has very many fields, and the second is stored as one plain record.
+    for (settings, writes, words) in
+        [(&[][..], 5, 1), (&["redis.large_collection_bytes=8MiB"], 1, 12)]
+    {
+        run(async {
+            let database = small_database(1, settings).await;
+            let random = &mut SmallRng::seed_from_u64(1);
+            let mut text =
+                |words| String::from_iter((0..words).map(|_| format!("{:x}", random.next_u64())));
+            for _ in 0..writes {
+                let fields =
+                    String::from_iter((0..20_000).map(|_| format!(" {} {}", text(1), text(words))));
+                assert_eq!(database.command(0, &format!("HSET hash{fields}")).await, "20000");
+                sleep_secs(3).await;
+            }
+            fill_volumes(&database).await;
+            assert_eq!(database.command(0, "DEL hash").await, "1");
+            assert_takes_values_soon(&database).await;
+        });
+    }
+}
+
+#[test]
+fn conditional_delete_of_a_value_larger_than_the_reserve_succeeds_on_a_full_disk() {
     run(async {
-        let database = full_database(&[600_000; 20]).await;
-        assert_eq!(database.for_each_number(0, 20, "DEL k#").await, ["1"; 20]);
-        sleep_secs(5).await;
-        assert_eq!(database.command(0, "SET new value").await, "OK");
+        let database = small_database(1, &["http.value_max_bytes=8MiB"]).await;
+        let put = send(&database, 0, Method::PUT, "/v1/kv/b/k", value_of(4_000_000, 0)).await;
+        assert_eq!(put.status, 204, "{}", put.text());
+        fill_volumes(&database).await;
+        let mut request = HttpRequest::new(Method::DELETE, "/v1/kv/b/k");
+        request.headers.push(("if-match", "*".into()));
+        let client = database.client(Duration::from_secs(20));
+        let deleted = client.send(&database.servers()[0], request).await.expect("a response");
+        assert_eq!(deleted.status, 204, "{}", deleted.text());
+        assert_takes_values_soon(&database).await;
     });
 }
 
 #[test]
-fn del_that_can_never_fit_changes_nothing_and_names_a_way_out() {
+fn del_that_cannot_fit_below_level_10_changes_nothing() {
     run(async {
-        let database = full_database(&[5_000_000, 10]).await;
+        let database = full_database(&[5_000_000, 10], LEVEL_9).await;
         let refused = database.command(0, "DEL k0").await;
-        assert!(refused.starts_with("-MISCONF") && refused.contains("?w=quorum"), "{refused}");
+        assert!(refused.starts_with("-MISCONF"), "{refused}");
         assert_eq!(database.command(0, "STRLEN k0").await, "5000000");
         assert_eq!(database.command(0, "DEL k1").await, "1");
         let deleted = database.http(0, Method::DELETE, "/v1/kv/redis-0/k0?w=quorum", "").await;
         assert_eq!(deleted.status, 204, "{}", deleted.text());
-        sleep_secs(5).await;
-        assert_eq!(database.command(0, "SET new value").await, "OK");
-    });
-}
-
-#[test]
-fn clear_of_a_few_large_values_frees_their_space_at_once() {
-    run(async {
-        let mut sim = Sim::new(7, 1, &["http.value_max_bytes=2MiB"]);
-        sim.disk(0).set_capacity(Some(VOLUME_BYTES));
-        sim.form(1).await;
-        commit_journal_regularly(&sim);
-        let put = async |number| {
-            let path = format!("/v1/kv/b/k{number}");
-            send(&sim, 0, Method::PUT, &path, value_of(2_000_000, number)).await.status
-        };
-        for number in 0..12 {
-            put(number).await;
-            sleep_secs(2).await;
-        }
-        assert_eq!((put(12).await, sim.metric(0, "kvasir_disk_full").await), (507, 0.0));
-        assert_eq!(send(&sim, 0, Method::POST, "/v1/buckets/b/clear", vec![]).await.status, 200);
-        sleep_secs(10).await;
-        assert_eq!(put(12).await, 204);
+        assert_takes_values_soon(&database).await;
     });
 }
 
 #[test]
 fn flushdb_removes_a_string_that_is_too_large_for_del() {
     run(async {
-        let database = full_database(&[5_000_000, 10]).await;
+        // The database is so small that its keys are first deleted one by one.
+        let database = full_database(&[900_000, 10], LEVEL_9).await;
+        assert!(database.command(0, "DEL k0").await.starts_with("-MISCONF"));
         assert_eq!(database.command(0, "FLUSHDB").await, "OK");
-        sleep_secs(10).await;
         assert_eq!(database.command(0, "EXISTS k0 k1").await, "0");
-        assert_eq!(database.command(0, "SET new value").await, "OK");
+    });
+}
+
+#[test]
+fn clear_of_a_few_large_values_frees_their_space_at_once() {
+    run(async {
+        let database = small_database(1, &[]).await;
+        set_strings(&database, &[2_000_000; 4]).await;
+        assert_eq!(database.command(0, "FLUSHDB").await, "OK");
+        assert!(database.incarnation(0) > 0 && database.table_bytes(0) > 8_000_000);
+        sleep_secs(10).await;
+        // A full node would flush every second anyway.
+        assert_eq!(database.metric(0, "kvasir_disk_full").await, 0.0);
+        assert!(database.table_bytes(0) < 1_000_000, "{}", database.table_bytes(0));
     });
 }

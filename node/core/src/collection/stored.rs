@@ -127,6 +127,24 @@ impl Collection {
         let Some((set, patch)) = (!has_halved).then(advanced).flatten() else {
             return NextVersion::Replace(encode(changed));
         };
+        self.advance(changed, (set, patch), self.is_due_for_rewrite() || !changed.set.is_large())
+    }
+
+    /// Like [`Self::next`], for a record that has accepted a delete. Its fragment is small whatever
+    /// the collection's size, and is appended even if a rewrite is due. Returns `None` if the
+    /// record is not stored in pieces. Needs feature level 10.
+    pub fn next_before_delete(&self, changed: &Record) -> Option<NextVersion> {
+        let advanced = || self.record.set.advanced_to_delete(&changed.set);
+        let advanced = (self.base_bytes > 0 && changed.set.is_large()).then(advanced)??;
+        Some(self.advance(changed, advanced, false))
+    }
+
+    fn advance(
+        &self,
+        changed: &Record,
+        (set, patch): (SiblingSet, Vec<u8>),
+        rewrites: bool,
+    ) -> NextVersion {
         let trailer = Trailer::describing(&set);
         self.history().advance(trailer.digest, set.clone());
         let mut next = Self {
@@ -135,10 +153,10 @@ impl Collection {
             history: self.history.clone(),
             ..*self
         };
-        if self.is_due_for_rewrite() || !changed.set.is_large() {
+        if rewrites {
             let stored = encode(&next.record);
             let base_bytes = Trailer::of(&stored).map_or(0, |_| stored.len());
-            let peak_bytes = bytes.max(self.peak_bytes);
+            let peak_bytes = changed.set.stored_bytes().max(self.peak_bytes);
             return NextVersion::Rewrite(
                 stored,
                 Self { base_bytes, fragment_bytes: 0, peak_bytes, ..next },

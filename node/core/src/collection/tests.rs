@@ -168,6 +168,32 @@ fn push_and_its_proposal_store_little_and_a_delete_frees_the_space() {
 }
 
 #[test]
+fn vote_for_a_delete_is_a_small_fragment_even_if_a_rewrite_is_due() {
+    let mut replicas = Replicas::new();
+    let increment = |number: u64| KeyOp::IncrBy(Some(number.to_string().into()), 1).into();
+    run_plain(&mut replicas, 0, T, &Vec::from_iter((0..3_000).map(increment)));
+    let mut key = StoredKey::new(replicas.sets[0].clone());
+    for round in 1.. {
+        key.store(decide(&key.cached.record.set, round, T, &increment(round)));
+        if key.cached.is_due_for_rewrite() {
+            break;
+        }
+    }
+    for round in [9_998, 9_999] {
+        let vote = decide(&key.cached.record.set, round, T, &KeyOp::Delete.into()).into_open();
+        let record = Record::from_set(key.cached.record.set.merge(&vote));
+        let Some(NextVersion::Append(fragment, next)) = key.cached.next_before_delete(&record)
+        else {
+            panic!("the collection was rewritten")
+        };
+        assert!(fragment.len() < 400, "{}", fragment.len());
+        key.bytes.extend(fragment);
+        assert!(next.record == record && Record::decode(&key.bytes).unwrap() == record);
+        key.cached = next;
+    }
+}
+
+#[test]
 fn ttl_of_a_key_with_many_increments_stores_little() {
     let mut replicas = Replicas::new();
     let increment = |number: u64| KeyOp::IncrBy(Some(number.to_string().into()), 1).into();

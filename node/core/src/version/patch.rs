@@ -6,11 +6,12 @@
 //!
 //! ```text
 //! patch = flags(1) incarnation expiries [register] vector cloud siblings runs lanes ttls [patch]
-//! flags   1 large, 2 a register follows, 4 its proposal ends the patch
+//! flags   1 large, 2 a register follows, 4 its proposal ends the patch, 8 without values
 //! map     (1 key value [map] | 2 key)* 0               1 sets an entry, 2 removes it
 //! ```
 //! A nested map is patched from the most similar one: a list from the newest list, what a TTL has
-//! seen from the version vector, and a proposal from the set around it.
+//! seen from the version vector, and a proposal from the set around it. The proposal of a delete
+//! can start from that set without its siblings and runs, which spares it a step for each of them.
 //!
 //! A patch is not validated. Whoever applies one must compare the result with its digest.
 
@@ -27,6 +28,7 @@ use super::timeline::{Timeline, VersionVector};
 const END: u8 = 0;
 const SET: u8 = 1;
 const REMOVE: u8 = 2;
+const PROPOSAL_WITHOUT_VALUES: u8 = 8;
 
 struct PatchWriter {
     out: Vec<u8>,
@@ -49,7 +51,19 @@ impl SiblingSet {
 
     /// Returns an equal of `new` that shares all it can with this set, and the patch to it.
     pub(crate) fn advanced_to(&self, new: &Self, max_bytes: usize) -> Option<(Self, Vec<u8>)> {
-        let patch = self.patch_to(new, max_bytes)?;
+        self.advanced_by(self.patch_to(new, max_bytes)?, new)
+    }
+
+    /// Like [`Self::advanced_to`], if the proposal of `new` keeps little. Needs feature level 10.
+    pub(crate) fn advanced_to_delete(&self, new: &Self) -> Option<(Self, Vec<u8>)> {
+        let mut writer = PatchWriter { out: Vec::new(), max_bytes: usize::MAX };
+        writer.put_entries(self, new)?;
+        writer.out[0] |= PROPOSAL_WITHOUT_VALUES;
+        writer.put_set(&new.without_values(), new.proposal()?)?;
+        self.advanced_by(writer.out, new)
+    }
+
+    fn advanced_by(&self, patch: Vec<u8>, new: &Self) -> Option<(Self, Vec<u8>)> {
         let mut advanced = self.clone().patched(&patch).ok()?;
         advanced.increments.adopt_index(&new.increments);
         Some((advanced, patch))
@@ -60,12 +74,13 @@ impl SiblingSet {
         reader: &mut Reader<'_>,
         may_propose: bool,
     ) -> Result<Self, CodecError> {
-        let [is_large, has_register, has_proposal] = match reader.byte("a patch")? {
-            flags @ (0..4 | 6 | 7) if flags < 2 || may_propose => {
-                [1, 2, 4].map(|bit| flags & bit != 0)
-            }
-            _ => return Err(CodecError::NotCanonical("a patch has unknown flags")),
-        };
+        let [is_large, has_register, has_proposal, is_without_values] =
+            match reader.byte("a patch")? {
+                flags @ (0..4 | 6 | 7 | 14 | 15) if flags < 2 || may_propose => {
+                    [1, 2, 4, PROPOSAL_WITHOUT_VALUES].map(|bit| flags & bit != 0)
+                }
+                _ => return Err(CodecError::NotCanonical("a patch has unknown flags")),
+            };
         let mut new =
             Self::new().in_incarnation(reader.number("an incarnation")?).marked_large(is_large);
         let mut timeline = Timeline::read_head(reader)?;
@@ -92,10 +107,18 @@ impl SiblingSet {
             read_flat_map(reader, base).map(|seen| ttl.seen = seen)
         })?;
         let new = new.with_timeline(timeline);
+        let old_proposal =
+            if is_without_values { Some(new.without_values()) } else { old_proposal };
         let read_proposal =
             || old_proposal.unwrap_or_else(|| new.clone()).read_patch(reader, false);
         let open = has_proposal.then(read_proposal).transpose()?.map(Into::into);
         Ok(new.with_register(register.map(|(register, _)| Register { open, ..register })))
+    }
+
+    fn without_values(&self) -> Self {
+        let mut bare = Self::new().with_timeline(self.timeline().clone());
+        bare.context = self.context.clone();
+        bare
     }
 
     fn newest_list(&self) -> &ItemTree {
@@ -108,6 +131,12 @@ impl SiblingSet {
 
 impl PatchWriter {
     fn put_set(&mut self, old: &SiblingSet, new: &SiblingSet) -> Option<()> {
+        self.put_entries(old, new)?;
+        new.proposal()
+            .map_or(Some(()), |proposal| self.put_set(old.proposal().unwrap_or(new), proposal))
+    }
+
+    fn put_entries(&mut self, old: &SiblingSet, new: &SiblingSet) -> Option<()> {
         new.put_scalars(&mut self.out);
         self.put_flat_map(&old.context.vector, &new.context.vector)?;
         self.put_flat_map(&old.context.cloud, &new.context.cloud)?;
@@ -123,9 +152,7 @@ impl PatchWriter {
                 .filter(|vector| earlier.is_none() && 2 * ttl.seen.len() > vector.len());
             writer.out.push(vector.is_some().into());
             writer.put_flat_map(vector.or(earlier).unwrap_or(&VersionVector::new()), &ttl.seen)
-        })?;
-        new.proposal()
-            .map_or(Some(()), |proposal| self.put_set(old.proposal().unwrap_or(new), proposal))
+        })
     }
 
     fn put_flat_map<K: EntryPart + Ord, V: EntryPart, S>(

@@ -120,7 +120,7 @@ impl Acceptor {
         let (dots, own_generation) =
             (replica.dot_allocator().clone(), replica.generation().clone());
         let bucket_incarnation = replica.incarnation(key.bucket());
-        let owned = replica.clone();
+        let (owned, is_stored_as_fragment) = (replica.clone(), replica.votes_in_fragment(proposal));
         let accept = move |old: OldRecord<'_>| {
             if !own_generation.accepts(generation) {
                 return Err(Refusal::OldGeneration { generation: own_generation.current() });
@@ -143,8 +143,10 @@ impl Acceptor {
             let (record, changed) = merge_into(old, &dots, (&set, None))?;
             let is_new =
                 || set.proposal().is_some_and(|new| adds_data(new) && !old.has_values_of(new));
-            let admit =
-                || owned.disk_reserve().admit_record((old, &record), IfNoRoom::Waits, is_new);
+            let admit = || match is_stored_as_fragment {
+                true => owned.disk_reserve().admit_delete_vote((old, &record)),
+                false => owned.disk_reserve().admit_record((old, &record), IfNoRoom::Waits, is_new),
+            };
             match changed.then(admit).transpose() {
                 Err(LocalError::NoRoomToRewrite { bytes }) => Ok((None, Some(bytes))),
                 edit => Ok((edit?, None)),

@@ -97,6 +97,22 @@ impl CachedKey {
             _ = store.compute(build).await;
         }
     }
+
+    fn edit(&self, next: NextVersion) -> Edit<Self> {
+        let cached = |collection| Arc::new(Self { collection, index: self.index.clone() });
+        match next {
+            NextVersion::Append(fragment, next) => Edit::Append(fragment, cached(next)),
+            NextVersion::Rewrite(value, next) => {
+                // An index that is not in use would keep a whole old version in memory.
+                let mut latest = self.latest();
+                let unused = (self.lag_bytes(&latest) > INLINE_MAX_BYTES)
+                    .then(|| std::mem::take(&mut *latest));
+                drop((latest, unused));
+                Edit::Put(value, cached(next))
+            }
+            NextVersion::Replace(value) => Edit::Plain(Change::Put(value)),
+        }
+    }
 }
 
 /// The stored state of a key, as an update sees it under the key's lock.
@@ -127,22 +143,16 @@ impl OldRecord<'_> {
             .is_ok_and(|old| dots.all(|dot| old.set.context().covers(&dot)))
     }
 
+    /// Returns the fragment that stores a collection's vote for a delete, if it takes fragments.
+    pub fn append_delete_vote(self, record: &Record) -> Option<Edit<CachedKey>> {
+        let old = self.cached?;
+        Some(old.edit(old.collection.next_before_delete(record)?))
+    }
+
     /// Returns the edit that stores a changed copy.
     pub fn replace_with(self, record: &Record) -> Edit<CachedKey> {
         let Some(old) = self.cached else { return Edit::Plain(put(record)) };
-        let cached = |collection| Arc::new(CachedKey { collection, index: old.index.clone() });
-        match old.collection.next(record) {
-            NextVersion::Append(fragment, next) => Edit::Append(fragment, cached(next)),
-            NextVersion::Rewrite(value, next) => {
-                // An index that is not in use would keep a whole old version in memory.
-                let mut latest = old.latest();
-                let unused = (old.lag_bytes(&latest) > INLINE_MAX_BYTES)
-                    .then(|| std::mem::take(&mut *latest));
-                drop((latest, unused));
-                Edit::Put(value, cached(next))
-            }
-            NextVersion::Replace(value) => Edit::Plain(Change::Put(value)),
-        }
+        old.edit(old.collection.next(record))
     }
 }
 

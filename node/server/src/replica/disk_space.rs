@@ -10,14 +10,15 @@
 //! that the last measurement found.
 //!
 //! A change that adds no data can still be large, because it stores again what stays of its record.
-//! A Paxos vote for a delete even keeps the whole value. Such a *rewrite* may use the margin and the
-//! reserve, but only as far as they also have room to flush it.
+//! Such a *rewrite* may use the margin and the reserve, but only as far as they also have room to
+//! flush it. A Paxos vote for a delete keeps the whole value, so it is stored as a fragment of it.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use kvasir_core::collection;
 use kvasir_core::version::{Payload, Record, SiblingSet};
-use kvasir_storage::{Change, Edit, Space, Volume};
+use kvasir_storage::{Change, Edit, Space, Volume, shared_end_bytes};
 use tokio::time::{Instant, sleep};
 
 use super::cached::{CachedKey, OldRecord};
@@ -29,6 +30,8 @@ const MARGIN_DIVISOR: u64 = 16;
 const RECORD_OVERHEAD_BYTES: u64 = 128;
 /// A rewrite of up to this size is always admitted. The size of the memtables limits their sum.
 const SMALL_REWRITE_BYTES: u64 = 4 << 10;
+/// A smaller record is rewritten with its vote, which spares its commit a reader thread.
+const SPLICE_MIN_BYTES: usize = SMALL_REWRITE_BYTES as usize / 2;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the caller does with a rewrite that has no room yet.
@@ -229,14 +232,35 @@ impl DiskReserve {
             self.admit_bytes(bytes, if_no_room, &adds_data)?;
         }
         let edit = old.replace_with(record);
-        match &edit {
-            Edit::Plain(Change::Put(bytes)) => {
-                self.admit_bytes(bytes.len(), if_no_room, adds_data)?
-            }
-            Edit::Append(bytes, _) => _ = self.admitted.fetch_add(bytes.len() as u64, Relaxed),
-            Edit::Put(..) | Edit::Plain(Change::Keep | Change::Erase) => {}
+        if let Edit::Plain(Change::Put(bytes)) = &edit {
+            self.admit_bytes(bytes.len(), if_no_room, adds_data)?;
         }
-        Ok(edit)
+        Ok(self.counted(edit))
+    }
+
+    /// Like [`Self::admit_record`], for a record that has accepted a delete. The edit does not store
+    /// the old value again. Needs feature level 10.
+    pub(super) fn admit_delete_vote(
+        &self,
+        (old, record): (OldRecord<'_>, &Record),
+    ) -> Result<Edit<CachedKey>, LocalError> {
+        if let Some(edit) = old.append_delete_vote(record) {
+            return Ok(self.counted(edit));
+        }
+        let Some(stored) = old.bytes.filter(|bytes| bytes.len() >= SPLICE_MIN_BYTES) else {
+            return self.admit_record((old, record), IfNoRoom::Waits, || false);
+        };
+        let new = collection::encode(record);
+        self.admit_bytes(new.len() - shared_end_bytes(stored, &new), IfNoRoom::Waits, || false)?;
+        Ok(Edit::Splice(new))
+    }
+
+    /// Counts a fragment against the room.
+    fn counted(&self, edit: Edit<CachedKey>) -> Edit<CachedKey> {
+        if let Edit::Append(bytes, _) = &edit {
+            self.admitted.fetch_add(bytes.len() as u64, Relaxed);
+        }
+        edit
     }
 
     /// Rejects a value while space is low.

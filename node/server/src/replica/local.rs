@@ -4,7 +4,7 @@
 //! error is never reported as an absent key. A failed operation changes nothing.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
@@ -50,6 +50,7 @@ pub struct Replica {
     usage: Arc<UsageTracker>,
     clears: ArcSwap<Clears>,
     restores: ArcSwap<RestoreLocks>,
+    has_level_10: AtomicBool,
     /// How long an expired value is kept.
     expired_retention_ms: u64,
     write_delay_ms: AtomicU64,
@@ -76,6 +77,7 @@ impl Replica {
             usage: Arc::default(),
             clears: ArcSwap::default(),
             restores: ArcSwap::default(),
+            has_level_10: AtomicBool::new(false),
             expired_retention_ms: u64::MAX,
             write_delay_ms: AtomicU64::new(0),
             pruned_rows: Arc::default(),
@@ -122,6 +124,12 @@ impl Replica {
         self.usage.partition_by(document.partition_bits);
         self.clears.store(Arc::new(document.clears.clone()));
         self.restores.store(Arc::new(document.restores.clone()));
+        self.has_level_10.store(document.feature_level.has_10(), Ordering::Relaxed);
+    }
+
+    /// Whether a vote for `proposal` is stored without another copy of the key's old value.
+    pub fn votes_in_fragment(&self, proposal: &SiblingSet) -> bool {
+        self.has_level_10.load(Ordering::Relaxed) && !adds_data(proposal)
     }
 
     /// Returns the size limit for a key of this bucket. A bucket under a restore lock gets the

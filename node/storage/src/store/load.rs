@@ -52,12 +52,19 @@ impl Access {
 }
 
 impl Engine {
-    /// Returns the cached form, or else the newest version by itself. `None` if that needs the disk.
+    /// Returns the cached form, or else the newest version by itself, which a splice is not.
+    /// `None` if that needs the disk.
     #[inline]
     pub(super) fn peek(&self, key: &TableKey, mode: ReadMode) -> Result<Option<Found>, ReadError> {
         match self.decoded.get(key) {
             Some(cached) => self.resolve_cached(key, cached).map(Some),
-            None => Ok(self.lookup(key, mode)?.map(Found::from)),
+            None => match self.lookup(key, mode)? {
+                Some(version) if version.is_splice() => match mode {
+                    ReadMode::CachedOnly => Ok(None),
+                    _ => Ok(Some(self.lookup_whole(key, mode)?.into())),
+                },
+                found => Ok(found.map(Found::from)),
+            },
         }
     }
 

@@ -323,7 +323,7 @@ impl<'a> ReplayState<'a> {
         let mut memory = std::iter::once(&self.active).chain(frozen);
         let found = match memory.find_map(|memtable| memtable.get(key)) {
             Some(version) => version,
-            None => match self.read_from_tables(key) {
+            None => match self.read_from_tables(|| self.levels.get(key, ReadMode::Blocking)) {
                 // The record itself is intact; only the observer misses the old value.
                 Err(error) if self.tolerate_table_error(&error) => Version::ABSENT,
                 found => found?.ok_or(ReadError::Abandoned)?,
@@ -332,13 +332,47 @@ impl<'a> ReplayState<'a> {
         Ok(self.ranges.after_drops(key.as_bytes(), found))
     }
 
+    /// Joins a fragment with its predecessors. Returns `None` if a table has lost one.
+    fn whole_value(
+        &mut self,
+        key: &TableKey,
+        version: Version,
+    ) -> Result<Option<Bytes>, ReadError> {
+        let mut failure = None;
+        let joined = version.joined(|sequence| {
+            let frozen = self.frozen.iter().rev().map(|frozen| &frozen.memtable);
+            let mut memory = std::iter::once(&self.active).chain(frozen);
+            memory.find_map(|memtable| memtable.get_up_to(key, sequence)).or_else(|| {
+                let read = || self.levels.get_up_to(key, sequence, ReadMode::Blocking);
+                self.read_from_tables(read).map_err(|error| failure = Some(error)).ok()?
+            })
+        });
+        match failure {
+            Some(error) if !self.tolerate_table_error(&error) => Err(error),
+            _ => Ok((!joined.is_fragment()).then_some(joined.value).flatten()),
+        }
+    }
+
+    /// Tells the observer of a change. It cannot read a splice, and gets whole values instead.
+    fn observe(&mut self, key: &TableKey, old: Version, new: Version) -> Result<(), ReadError> {
+        let needs_whole = new.is_splice();
+        let mut value_of = |version: Version| match needs_whole || version.is_splice() {
+            true => self.whole_value(key, version),
+            false => Ok(version.value),
+        };
+        let (old, new) = (value_of(old)?, value_of(new)?);
+        self.observer.changed(key, old.as_deref(), new.as_deref());
+        Ok(())
+    }
+
     /// Looks a key up in the tables. Retries the first failed read once, because treating a table
     /// as corrupt is expensive.
-    fn read_from_tables(&self, key: &TableKey) -> Result<Option<Version>, ReadError> {
-        match self.levels.get(key, ReadMode::Blocking) {
-            Err(ReadError::Io(_)) if self.damaged.is_empty() => {
-                self.levels.get(key, ReadMode::Blocking)
-            }
+    fn read_from_tables(
+        &self,
+        read: impl Fn() -> Result<Option<Version>, ReadError>,
+    ) -> Result<Option<Version>, ReadError> {
+        match read() {
+            Err(ReadError::Io(_)) if self.damaged.is_empty() => read(),
             found => found,
         }
     }
@@ -429,8 +463,8 @@ impl<'a> ReplayState<'a> {
                 let fragment = Version::fragment(sequence, &Bytes::copy_from_slice(&encoded));
                 predecessor = fragment.predecessor;
                 // If a table has lost the predecessor, only reads of this key fail.
-                if predecessor > self.floor
-                    && old.as_ref().is_none_or(|old| old.sequence != predecessor)
+                if fragment.extends() > self.floor
+                    && old.as_ref().is_none_or(|old| old.sequence != fragment.extends())
                 {
                     self.unpatched.push(sequence);
                     return Ok(());
@@ -440,9 +474,8 @@ impl<'a> ReplayState<'a> {
             LoggedChange::Erase | LoggedChange::Drop(_) => None,
         };
         self.active.insert(&key, (predecessor, sequence), value.as_ref(), 0);
-        let old = old.and_then(|version| version.value);
-        self.observer.changed(&key, old.as_deref(), value.as_deref());
-        Ok(())
+        let new = Version { sequence, value, predecessor };
+        self.observe(&key, old.unwrap_or(Version::ABSENT), new).map_err(into_open_error)
     }
 }
 

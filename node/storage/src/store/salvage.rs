@@ -213,7 +213,7 @@ fn revert_broken_values(engine: &Arc<Engine>, maintenance: &Manual) -> Result<()
         while complete.is_fragment() {
             let older = state.get_up_to(
                 &key,
-                complete.predecessor.min(complete.sequence - 1),
+                complete.extends().min(complete.sequence - 1),
                 ReadMode::Blocking,
             )?;
             let older = state.ranges.after_drops(key.as_bytes(), older.unwrap_or(Version::ABSENT));

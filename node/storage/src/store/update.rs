@@ -17,7 +17,7 @@ use crate::maintenance::Lane;
 use crate::read_memory::{READ_MEMORY_BYTES, ReadPermit};
 use crate::table::ReadMode;
 use crate::ticket::Ticket;
-use crate::version::{Version, encode_fragment};
+use crate::version::{SPLICE_BIT, Version, encode_fragment, encode_splice};
 use bytes::Bytes;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, RwLockReadGuard, Weak};
@@ -87,11 +87,14 @@ impl ReadJob for QueueHead {
 }
 
 /// What an update writes, with the decoded form of the result if that is to be cached.
+#[derive(Default)]
 struct Written {
     value: Option<Bytes>,
     /// See [`Version::predecessor`].
     predecessor: u64,
     decoded: Option<Arc<dyn Decoded>>,
+    /// The result of a splice, for the observer.
+    spliced: Option<Bytes>,
 }
 
 fn box_update<T, F>(
@@ -407,7 +410,7 @@ impl Engine {
         let fast_path = !self.observer.looks() && self.health.check().is_ok() && !self.must_stall();
         if fast_path && let Some(guard) = self.key_locks.try_lock_idle(key) {
             let gate = shared(&self.gate);
-            let new = Written { value: Some(value), predecessor: 0, decoded: None };
+            let new = Written { value: Some(value), ..Written::default() };
             let applied = self
                 .health
                 .check()
@@ -447,7 +450,15 @@ impl Engine {
         let (edit, out) = f(&old);
         drop(old.decoded);
         let old = old.version;
+        let mut spliced = None;
         let (value, predecessor, decoded) = match edit {
+            Edit::Splice(new) => match old.value.as_ref().filter(|_| !old.is_fragment()) {
+                Some(whole) => {
+                    let splice = encode_splice(whole, spliced.insert(new));
+                    (Some(splice), old.sequence | SPLICE_BIT, None)
+                }
+                None => (Some(new), 0, None),
+            },
             Edit::Append(fragment, decoded) if old.value.is_some() => {
                 (Some(fragment), old.sequence, Some(decoded))
             }
@@ -461,7 +472,7 @@ impl Engine {
                 return Ok(Applied { out, durable });
             }
         };
-        let new = Written { value, predecessor, decoded };
+        let new = Written { value, predecessor, decoded, spliced };
         let durable = self.apply_value(gate, key, old.value.as_deref(), new, durability)?;
         Ok(Applied { out, durable })
     }
@@ -473,7 +484,7 @@ impl Engine {
         gate: RwLockReadGuard<'_, ()>,
         key: &TableKey,
         old: Option<&[u8]>,
-        Written { value, predecessor, decoded }: Written,
+        Written { value, predecessor, decoded, spliced }: Written,
         durability: Durability,
     ) -> Result<Ticket<Result<(), WriteError>>, WriteError> {
         let bytes = record::stored_bytes(key, value.as_ref());
@@ -507,7 +518,7 @@ impl Engine {
                 }
                 None => Vec::from_iter(self.decoded.remove(key)),
             });
-            self.observer.changed(key, old, value.as_deref());
+            self.observer.changed(key, old, spliced.as_deref().or(value.as_deref()));
             appended
         };
         drop(gate);

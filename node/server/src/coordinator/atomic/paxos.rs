@@ -368,9 +368,11 @@ impl<W: RoundWork> PaxosBatch<'_, W> {
             let acks = Acks { owners, fallbacks: Vec::new(), durability: self.options.durability };
             return Ok(AttemptOutcome::Done(outcomes, acks));
         }
-        if base.is_none() {
-            // The vote holds the old and the new state, and the commit holds the new one again.
-            self.check_disk(plan, bytes + 2 * draft.set().stored_bytes()).await?;
+        let is_fragment = worker.replica.votes_in_fragment(draft.set());
+        if is_fragment || base.is_none() {
+            // The vote and the commit hold the new state, and a whole vote also holds the old one.
+            let old_bytes = if is_fragment { 0 } else { bytes };
+            self.check_disk(plan, old_bytes + 2 * draft.set().stored_bytes()).await?;
         }
         let attempt = attempt.unwrap_or_else(|outcomes| self.record_attempt(ballot, outcomes));
         let acks = self.propose(plan, (draft, base), &promised).await?;

@@ -122,10 +122,9 @@ impl From<RequestError> for RedisReply {
             error if error.may_be_stored() => {
                 format!("UNKNOWN the outcome is not known, the write may have been stored: {error}")
             }
-            RequestError::DiskFull { .. } => format!(
-                "MISCONF {NOTHING_STORED}{error}. try: delete keys; if a value is too large for \
-                 DEL, use an HTTP DELETE with ?w=quorum, or clear the bucket"
-            ),
+            RequestError::DiskFull { .. } => {
+                format!("MISCONF {NOTHING_STORED}{error}. try: delete keys, or clear the bucket")
+            }
             RequestError::Level(_)
             | RequestError::TooManySiblings { .. }
             | RequestError::BadValue { .. }

@@ -1,4 +1,4 @@
-//! Tests of appended fragments, and of the cache of decoded values.
+//! Tests of fragments and splices, and of the cache of decoded values.
 
 use super::*;
 use crate::disk::memory::{Crash, Rng};
@@ -13,6 +13,16 @@ impl Rig {
         let applied =
             self.run_until_ready(self.begin_append(number, fragment(content), Durability::Group));
         self.run_until_ready(applied.unwrap().durable).unwrap();
+    }
+
+    /// Replaces up to `cut` bytes at the beginning of a value with `head`.
+    fn splice(&self, number: u64, cut: usize, head: Vec<u8>) {
+        let edit = move |_: Option<&Bytes>, old: Option<Arc<DecodedCopy>>| {
+            let kept = old.as_ref().and_then(|old| old.0.get(cut..)).unwrap_or_default();
+            (Edit::Splice([&head, kept].concat().into()), ())
+        };
+        let applied = self.store.edit(&key(number), Durability::Group, false, edit);
+        self.run_until_ready(self.run_until_ready(applied).unwrap().durable).unwrap();
     }
 
     fn load(&self, number: u64) -> Result<Option<Vec<u8>>, ReadError> {
@@ -49,6 +59,9 @@ fn all_reads_agree_across_flushes_compactions_drops_evictions_and_crashes() {
                     assert!(rig.scan() == expected && rig.mirrored() == expected, "seed {seed}");
                     earlier = (rig.store.snapshot().of_bucket("bucket".into()), expected);
                 }
+                24..50 => {
+                    rig.splice(number, rng.below(40), value(step)[..1 + rng.below(9)].to_vec());
+                }
                 _ => rig.append(number, step),
             }
             let number = rng.below(12) as u64;
@@ -61,6 +74,26 @@ fn all_reads_agree_across_flushes_compactions_drops_evictions_and_crashes() {
             let (_, file) = levels.find_table(meta.id.0).unwrap();
             assert!(file.table().verify(&mut |_| true).unwrap().is_sound());
         }
+    }
+}
+
+#[test]
+fn splice_stores_only_the_new_beginning_and_reads_as_a_whole_value() {
+    let mut rig = Rig::new(StoreOptions::new(DIR));
+    let mut random = Rng::new(1);
+    let old = Vec::from_iter((0..100_000).map(|_| random.below(256) as u8));
+    rig.put(1, &old).unwrap();
+    rig.flush();
+    rig.splice(1, 10, b"first".into());
+    rig.splice(1, 20, b"second".into());
+    let expected = [b"second", &old[25..]].concat();
+    for _ in 0..2 {
+        rig = Rig::open(rig.disk.image(Crash::DropAll, 0), StoreOptions::new(DIR)).unwrap();
+        let peeked = rig.run_until_ready(rig.store.peek::<DecodedCopy>(&key(1)));
+        assert!(peeked.unwrap().unwrap().bytes == expected);
+        assert!(rig.mirrored()[key(1).as_bytes()] == expected);
+        rig.flush();
+        assert!(rig.store.stats().flush_bytes_written < 2_000);
     }
 }
 
