@@ -6,7 +6,8 @@
 //!
 //! Each kind of write may go only so far (`Purpose`). The log thus leaves room for the flush and
 //! the rewrite that free space, and those leave room for the small files. The caller must stop
-//! ordinary writes while [`Volume::is_drawn_on`].
+//! ordinary writes while [`Volume::is_drawn_on`]. Those that were under way keep their space, so it
+//! then has the rest divided again ([`Volume::divide_rest`]).
 
 use crate::disk::{AppendFile, DirLock, Disk, RandomRead, Space, Unlinked};
 use crate::locks::lock;
@@ -30,7 +31,7 @@ const SMALL_FILES_MAX_BYTES: u64 = 4 << 20;
 /// What a write is for, which decides how much of the reserve it may use.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Purpose {
-    /// A commit log may use the first quarter.
+    /// A commit log may use the first quarter, or an eighth of a reserve that is partly spent.
     Log,
     /// Flushes and compactions may use all but the part of the small files.
     Table,
@@ -52,6 +53,7 @@ struct Shared {
     /// Copies of the reserve's state, readable without the lock.
     held: AtomicU64,
     missing: AtomicU64,
+    log_bytes_left: AtomicU64,
     is_drawn_on: AtomicBool,
 }
 
@@ -60,6 +62,8 @@ struct Reserve {
     /// The file's length after its header, or `None` if there is no file of ours.
     held: Option<u64>,
     target: u64,
+    /// What was missing at the last [`Volume::divide_rest`], and has not come back since.
+    spent: u64,
     /// What flushes and compactions have drawn since a log segment was last removed. Until then, the
     /// data of a flush takes space twice, which must not stop the log.
     lent_to_tables: u64,
@@ -67,12 +71,15 @@ struct Reserve {
 
 impl Reserve {
     fn available(&self, purpose: Purpose) -> u64 {
+        let size = self.target.saturating_sub(self.spent);
         let floor = match purpose {
-            Purpose::Log => (self.target / 4 * 3).saturating_sub(self.lent_to_tables),
+            Purpose::Log => {
+                (self.target / 4 * 3).min(size / 8 * 7).saturating_sub(self.lent_to_tables)
+            }
             Purpose::Table | Purpose::SmallFile => 0,
         };
         let for_small_files = match purpose {
-            Purpose::Log | Purpose::Table => (self.target / 4).min(SMALL_FILES_MAX_BYTES),
+            Purpose::Log | Purpose::Table => (size / 4).min(SMALL_FILES_MAX_BYTES),
             Purpose::SmallFile => 0,
         };
         self.held.unwrap_or(0).saturating_sub(floor.max(for_small_files))
@@ -87,9 +94,19 @@ impl Volume {
     /// Uses the reserve that `dir` has, and changes nothing until a write finds the disk full. The
     /// reserve takes at most `max_bytes`.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, max_bytes: u64) -> Self {
-        let (reserve, held, missing, is_drawn_on) = Default::default();
+        let (reserve, held, missing, log_bytes_left, is_drawn_on) = Default::default();
         let (dir, path) = (dir.to_path_buf(), dir.join(FILE));
-        let shared = Shared { disk, dir, path, max_bytes, reserve, held, missing, is_drawn_on };
+        let shared = Shared {
+            disk,
+            dir,
+            path,
+            max_bytes,
+            reserve,
+            held,
+            missing,
+            log_bytes_left,
+            is_drawn_on,
+        };
         shared.change(|reserve| {
             reserve.held = shared.read_length().ok().flatten();
             shared.raise_target(reserve);
@@ -124,9 +141,13 @@ impl Volume {
 
     /// Returns the bytes that a commit log may still take from the reserve.
     pub fn log_bytes_left(&self) -> u64 {
-        let (held, missing) = (self.reserved_bytes(), self.0.missing.load(Relaxed));
-        Reserve { held: Some(held), target: held + missing, lent_to_tables: 0 }
-            .available(Purpose::Log)
+        self.0.log_bytes_left.load(Relaxed)
+    }
+
+    /// Gives each kind of write a part of what the reserve still holds. Call it once each time the
+    /// disk fills up, after the last ordinary writes are flushed. May block on the disk.
+    pub fn divide_rest(&self) {
+        self.0.change(|reserve| (reserve.spent, reserve.lent_to_tables) = (reserve.missing(), 0));
     }
 
     /// Whether a write has found the disk full since the last [`Self::replenish`].
@@ -160,6 +181,9 @@ impl Shared {
         let mut reserve = lock(&self.reserve);
         let out = change(&mut reserve);
         reserve.lent_to_tables = reserve.lent_to_tables.min(reserve.missing());
+        reserve.spent = reserve.spent.min(reserve.missing());
+        let settled = Reserve { lent_to_tables: 0, ..*reserve };
+        self.log_bytes_left.store(settled.available(Purpose::Log), Relaxed);
         self.held.store(reserve.held.unwrap_or(0), Relaxed);
         self.missing.store(reserve.missing(), Relaxed);
         out
@@ -393,6 +417,19 @@ mod tests {
         write("d/tables/checkpoint", 0).unwrap();
         volume.remove(Path::new("d/tables/checkpoint")).unwrap();
         assert!(write("d/log/b", 3_000).is_ok());
+    }
+
+    #[test]
+    fn rest_of_a_spent_reserve_is_divided_until_the_space_comes_back() {
+        let (_, volume) = full_volume();
+        assert_eq!(fill(&volume, "d/tables/value"), RESERVE / 4 * 3);
+        volume.divide_rest();
+        let written = ["d/log/a", "d/tables/a", "d/member"].map(|path| fill(&volume, path));
+        assert_eq!(written, [2_000, 10_000, 4_000]);
+        for path in ["d/tables/value", "d/log/a", "d/tables/a", "d/member"].map(Path::new) {
+            volume.remove(path).and_then(|()| volume.sync_dir(path.parent().unwrap())).unwrap();
+        }
+        assert_eq!(volume.log_bytes_left(), RESERVE / 4);
     }
 
     #[test]

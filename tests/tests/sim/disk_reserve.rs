@@ -8,7 +8,7 @@ use bytes::Bytes;
 use hyper::Method;
 use kvasir::planted::{Bug, Planted};
 use kvasir_storage::disk::memory::Crash;
-use kvasir_storage::{Disk, Space};
+use kvasir_storage::{Disk, Lane, Space};
 use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use kvasir_tests::sim::{Sim, run};
 use rand::rngs::SmallRng;
@@ -371,5 +371,61 @@ fn clear_of_a_few_large_values_frees_their_space_at_once() {
         // A full node would flush every second anyway.
         assert_eq!(database.metric(0, "kvasir_disk_full").await, 0.0);
         assert!(database.table_bytes(0) < 1_000_000, "{}", database.table_bytes(0));
+    });
+}
+
+/// Returns a node with 20 strings, on which another program has taken the free space while a job of
+/// `lane` was about to store `k20`. Also returns the reply to that write.
+async fn filled_during_a_write(bytes: usize, lane: Lane) -> (Database, String) {
+    let database = small_database(1, &[]).await;
+    set_strings(&database, &[300_000; 20]).await;
+    sleep_secs(3).await;
+    [Lane::Flush, lane].into_iter().for_each(|lane| database.disk(0).set_latency_ms(lane, 400));
+    let (reply, ()) = tokio::join!(set(&database, 20, bytes), async {
+        sleep(Duration::from_millis(200)).await;
+        take_free_space(&database, 0);
+    });
+    database.set_disk_latency(0, 0);
+    sleep_secs(5).await;
+    assert_eq!(database.metric(0, "kvasir_disk_full").await, 1.0);
+    (database, reply)
+}
+
+#[test]
+fn deletes_go_on_after_a_value_has_landed_in_the_reserve() {
+    for bytes in [760_000, 1_000_000, 1_500_000, 2_000_000, 2_200_000] {
+        run(async {
+            let (database, _) = filled_during_a_write(bytes, Lane::Sync).await;
+            let reserve = database.metric(0, "kvasir_disk_reserve_bytes").await;
+            assert!(reserve < RESERVE_BYTES * 0.76, "{bytes}: {reserve}");
+            assert_eq!(database.for_each_number(0, 20, "DEL k#").await, ["1"; 20], "{bytes}");
+            assert_takes_values_soon(&database).await;
+        });
+    }
+}
+
+#[test]
+fn removing_a_value_whose_flush_does_not_fit_frees_the_disk() {
+    for command in ["DEL k20", "FLUSHDB"] {
+        run(async {
+            let (database, reply) = filled_during_a_write(5_000_000, Lane::Flush).await;
+            assert_eq!(reply, "OK");
+            assert!(!database.command(0, command).await.starts_with('-'), "{command}");
+            assert_takes_values_soon(&database).await;
+        });
+    }
+}
+
+#[test]
+fn restart_discards_a_failed_write_that_fits_nowhere() {
+    run(async {
+        let (mut database, reply) = filled_during_a_write(5_000_000, Lane::Sync).await;
+        assert!(reply.starts_with('-'), "{reply}");
+        database.crash(0, Crash::KeepAll).await;
+        commit_journal_regularly(&database, 0);
+        database.start(0);
+        database.wait_until_ready(0).await;
+        assert_eq!(database.for_each_number(0, 20, "DEL k#").await, ["1"; 20]);
+        assert_takes_values_soon(&database).await;
     });
 }

@@ -5,7 +5,7 @@ use std::io::ErrorKind;
 use std::rc::Rc;
 use std::time::Duration;
 
-use kvasir_storage::{Room, volume};
+use kvasir_storage::{Room, Ticket, WriteError, volume};
 use tokio::time::{Instant, sleep};
 
 use super::control::Control;
@@ -14,8 +14,16 @@ use super::control::Control;
 const INTERVAL: Duration = Duration::from_secs(1);
 const URGENT_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Where the values are that the node took before its disk was full.
+enum LastValues {
+    Unflushed,
+    Flushing(Ticket<Result<(), WriteError>>),
+    InTables,
+}
+
 pub(super) async fn run(control: Rc<Control>) {
     let (reserve, mut has_warned) = (control.replica.disk_reserve(), false);
+    let mut last_values = LastValues::Unflushed;
     loop {
         if let Some(volume) = reserve.volume().cloned()
             && let Some(Err(error)) = control.files.run(move || volume.replenish()).await
@@ -29,11 +37,33 @@ pub(super) async fn run(control: Rc<Control>) {
             );
         }
         measure(&control).await;
+        last_values = settle(&control, last_values).await;
         let next = Instant::now() + INTERVAL;
         sleep(URGENT_INTERVAL).await;
         while Instant::now() < next && !reserve.needs_update() {
             sleep(URGENT_INTERVAL).await;
         }
+    }
+}
+
+/// Values that were under way when another program filled the disk are stored in the reserve. Once
+/// they are flushed, the rest of it is divided again, or the log would have no part for deletes.
+async fn settle(control: &Control, last_values: LastValues) -> LastValues {
+    let reserve = control.replica.disk_reserve();
+    let Some(volume) = reserve.volume().filter(|_| reserve.is_low()).cloned() else {
+        return LastValues::Unflushed;
+    };
+    match last_values {
+        LastValues::Unflushed => LastValues::Flushing(control.replica.store().flush()),
+        LastValues::Flushing(flush) => match flush.try_take() {
+            Err(flush) => LastValues::Flushing(flush),
+            Ok(Err(_)) => LastValues::Unflushed,
+            Ok(Ok(())) => {
+                control.files.run(move || volume.divide_rest()).await;
+                LastValues::InTables
+            }
+        },
+        LastValues::InTables => LastValues::InTables,
     }
 }
 

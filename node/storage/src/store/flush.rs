@@ -2,16 +2,22 @@
 //!
 //! The table and the [`crate::Observer`]'s checkpoint are written and synced, then their directory,
 //! and then the manifest is replaced. Only after that are the memtable and its log segments released.
+//!
+//! A memtable that does not fit on the disk would block all later ones, and so the deletes of its
+//! own values. Every second attempt therefore flushes all frozen memtables together, which leaves
+//! those values out.
 
 use super::engine::{Engine, ReadState};
 use super::low_space;
 use super::ranges::{FLUSH_DROP_AFTER_MS, Ranges};
 use crate::error::{IoFailure, WriteError};
+use crate::key::TableKey;
 use crate::levels::TableFile;
 use crate::locks::{exclusive, lock};
 use crate::maintenance::Lane;
 use crate::manifest::{self, Manifest};
 use crate::memtable::{FrozenMemtable, Memtable};
+use crate::merge::{Item, Merge, Run};
 use crate::table::{TableError, filter_hash};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
@@ -19,6 +25,9 @@ use std::sync::{Arc, Mutex};
 /// The delay before retrying a flush on a full disk. Each attempt uses up the remaining space,
 /// which the log also needs.
 const DISK_FULL_BACKOFF_MS: u64 = 1_000;
+/// After a failed flush, the active memtable is frozen beyond the limit if it replaces at least one
+/// of this many frozen bytes.
+const REPLACED_DIVISOR: usize = 8;
 
 /// Called when everything up to a sequence number is in tables, or when the flush fails.
 pub(crate) type FlushWaiter = Box<dyn FnOnce(&Arc<Engine>, Result<(), WriteError>) + Send>;
@@ -30,6 +39,10 @@ pub(crate) struct FlushState {
     scheduled: bool,
     /// The earliest time of the next attempt, unless a flush is explicitly requested.
     retry_at_ms: u64,
+    /// Whether the next attempt takes all frozen memtables.
+    takes_all: bool,
+    /// Whether the active memtable is needed to make a flush fit.
+    needs_active: bool,
     /// A reusable buffer for the observer's next checkpoint.
     checkpoint_buffer: Vec<u8>,
 }
@@ -62,6 +75,7 @@ impl FlushState {
 
     fn advance_floor(&mut self, floor: u64) -> Vec<FlushWaiter> {
         self.floor = self.floor.max(floor);
+        (self.takes_all, self.needs_active) = (false, false);
         self.waiters
             .extract_if(.., |(target, _)| *target <= floor)
             .map(|(_, waiter)| waiter)
@@ -79,6 +93,28 @@ impl ReadState {
             false => last,
         }
     }
+
+    /// Whether the active memtable replaces a good part of what the frozen ones would flush.
+    fn active_shrinks_flush(&self) -> bool {
+        let (mut all, mut replaced) = (0, 0);
+        for (key, version) in newest_versions(&self.frozen) {
+            let bytes = key.len() + version.value.map_or(0, |value| value.len());
+            let newer = TableKey::from_encoded(key).ok().and_then(|key| self.active.get(&key));
+            all += bytes;
+            replaced += if newer.is_some_and(|newer| !newer.is_fragment()) { bytes } else { 0 };
+        }
+        replaced.saturating_sub(self.active.bytes()) > all / REPLACED_DIVISOR
+    }
+}
+
+/// Returns the newest version of each key in these memtables.
+fn newest_versions(frozen: &[Arc<FrozenMemtable>]) -> Box<dyn Iterator<Item = Item>> {
+    let items = |one: &Arc<FrozenMemtable>| one.memtable.as_of(u64::MAX, bytes::Bytes::new());
+    if let [only] = frozen {
+        return Box::new(items(only));
+    }
+    let runs = frozen.iter().map(|one| Box::new(items(one).map(Ok)) as Run).collect();
+    Box::new(Merge::new(runs).newest(u64::MAX).map(|item| item.expect("memtables are readable")))
 }
 
 impl Engine {
@@ -94,8 +130,10 @@ impl Engine {
             return;
         }
         let memtable = self.state.load().active.clone();
-        let (last, mut checkpoint) =
-            (self.log.last(), std::mem::take(&mut lock(&self.flushing).checkpoint_buffer));
+        let (last, mut flushing) = (self.log.last(), lock(&self.flushing));
+        let mut checkpoint = std::mem::take(&mut flushing.checkpoint_buffer);
+        flushing.needs_active = false;
+        drop(flushing);
         self.observer.checkpoint(&mut checkpoint);
         let frozen =
             Arc::new(FrozenMemtable { memtable, last, checkpoint: Mutex::new(checkpoint) });
@@ -108,9 +146,13 @@ impl Engine {
 
     fn is_freeze_due(&self) -> bool {
         let state = self.state.load();
-        if (state.active.is_empty() && !state.has_unfrozen_drop())
-            || state.frozen.len() >= self.options.immutable_memtables_max
-        {
+        if state.active.is_empty() && !state.has_unfrozen_drop() {
+            return false;
+        }
+        if self.health.flush_failure().is_some() && lock(&self.flushing).needs_active {
+            return true;
+        }
+        if state.frozen.len() >= self.options.immutable_memtables_max {
             return false;
         }
         let now_ms = self.now_ms.load(Ordering::Relaxed);
@@ -157,8 +199,11 @@ impl Engine {
         } else {
             return self.health.fail(format!("a flush failed: {failure}"));
         };
+        let needs_active = self.state.load_full().active_shrinks_flush();
         let waiters = {
             let mut flushing = lock(&self.flushing);
+            flushing.takes_all = needs_active || !flushing.takes_all;
+            flushing.needs_active = needs_active;
             flushing.retry_at_ms = self.now_ms.load(Ordering::Relaxed) + DISK_FULL_BACKOFF_MS;
             flushing.take_waiters()
         };
@@ -167,14 +212,18 @@ impl Engine {
         }
     }
 
-    /// Flushes the oldest frozen memtable. A disk-full error changes nothing; after any other error
-    /// the store must stop.
+    /// Flushes the oldest frozen memtable, or all of them. A disk-full error changes nothing; after
+    /// any other error the store must stop.
     pub(crate) fn flush_oldest(self: &Arc<Self>) -> Result<(), IoFailure> {
-        let Some(frozen) = self.state.load().frozen.first().cloned() else { return Ok(()) };
+        let mut memtables = self.state.load().frozen.clone();
+        if !lock(&self.flushing).takes_all {
+            memtables.truncate(1);
+        }
+        let Some(frozen) = memtables.last() else { return Ok(()) };
         let Some(dir_lock) = self.hold_dir_lock() else { return Ok(()) };
         let sidecar = self.next_file.fetch_add(1, Ordering::Relaxed);
         let mut written = Vec::new();
-        let installed = self.write_frozen(&frozen, sidecar, &mut written);
+        let installed = self.write_frozen((&memtables, frozen), sidecar, &mut written);
         if let Err(failure) = installed {
             if failure.is_full() {
                 let _ = self.disk.remove(&manifest::sidecar_path(&self.tables_dir, sidecar));
@@ -213,9 +262,10 @@ impl Engine {
         }
     }
 
+    /// `frozen` is the last of `memtables`.
     fn write_frozen(
         self: &Arc<Self>,
-        frozen: &FrozenMemtable,
+        (memtables, frozen): (&[Arc<FrozenMemtable>], &FrozenMemtable),
         sidecar: u64,
         written: &mut Vec<u64>,
     ) -> Result<(), IoFailure> {
@@ -225,7 +275,7 @@ impl Engine {
             let ranges = self.state.load().ranges.clone();
             ranges.persisted_up_to(ranges.persisted(), frozen.last)
         };
-        let newest = frozen.memtable.as_of(u64::MAX, bytes::Bytes::new());
+        let newest = newest_versions(memtables);
         let newest = newest.filter(|(key, version)| drops.sequence_at(key) <= version.sequence);
         let mut hashes = Vec::new();
         let newest = newest.inspect(|(key, _)| hashes.push(filter_hash(key)));

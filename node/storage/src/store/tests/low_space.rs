@@ -158,3 +158,36 @@ fn write_that_exceeds_the_share_of_the_log_blocks_nothing_after_its_flush() {
         assert!(!is_erased || reopened.get(2).unwrap().is_none(), "{calls}");
     }
 }
+
+#[test]
+fn erasing_a_value_whose_flush_does_not_fit_frees_its_space() {
+    for calls in (0..60).step_by(3).chain([1_000_000]) {
+        let (rig, large) = (full_store(), vec![7; 2 * RESERVE as usize]);
+        rig.disk.set_capacity(None);
+        rig.disk.fail(Fault::once(Some(Op::Create), ".table", 1, ErrorKind::ReadOnlyFilesystem));
+        rig.put(KEYS, &large).unwrap();
+        rig.jobs.run_all();
+        rig.disk.use_up_space();
+        let pass_seconds = |seconds: std::ops::Range<u64>| {
+            for second in seconds {
+                pass_second(&rig, second);
+                // This frees the space of a failed flush, as a file system would by itself.
+                _ = rig.disk.sync_dir(&Path::new(DIR).join("tables"));
+            }
+        };
+        // The first erasure takes the place of the last frozen memtable.
+        rig.erase(0).unwrap();
+        drop(rig.store.flush());
+        pass_seconds(1..4);
+        assert!(rig.store.refusing().is_some() && rig.store.stats().immutable_memtables == 2);
+        rig.erase(KEYS).unwrap();
+        let expected = rig.scan();
+        rig.disk.stop_after(calls);
+        pass_seconds(4..8);
+        if calls > 60 {
+            assert!(rig.store.refusing().is_none() && free_bytes(&rig) > RESERVE);
+        }
+        let crash = [Crash::DropAll, Crash::Subset(512), Crash::Torn(512)][calls as usize / 3 % 3];
+        assert!(open(rig.disk.image(crash, calls)).scan() == expected, "{calls}");
+    }
+}
