@@ -353,10 +353,24 @@ fn del_that_cannot_fit_below_level_10_changes_nothing() {
 fn flushdb_removes_a_string_that_is_too_large_for_del() {
     run(async {
         // The database is so small that its keys are first deleted one by one.
-        let database = full_database(&[900_000, 10], LEVEL_9).await;
+        let database = full_database(&[2_000_000, 10], LEVEL_9).await;
         assert!(database.command(0, "DEL k0").await.starts_with("-MISCONF"));
         assert_eq!(database.command(0, "FLUSHDB").await, "OK");
         assert_eq!(database.command(0, "EXISTS k0 k1").await, "0");
+    });
+}
+
+#[test]
+fn del_of_large_strings_soon_makes_room_on_a_disk_that_is_almost_full() {
+    run(async {
+        let database = small_database(1, &[]).await;
+        set_strings(&database, &[3_000_000; 3]).await;
+        sleep_secs(3).await;
+        assert!(set(&database, 3, 7_000_000).await.starts_with("-MISCONF"));
+        assert_eq!(database.metric(0, "kvasir_disk_full").await, 0.0);
+        assert_eq!(database.for_each_number(0, 3, "DEL k#").await, ["1"; 3]);
+        sleep_secs(10).await;
+        assert_eq!(set(&database, 3, 7_000_000).await, "OK");
     });
 }
 

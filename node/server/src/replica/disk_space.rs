@@ -32,6 +32,8 @@ const RECORD_OVERHEAD_BYTES: u64 = 128;
 const SMALL_REWRITE_BYTES: u64 = 4 << 10;
 /// A smaller record is rewritten with its vote, which spares its commit a reader thread.
 const SPLICE_MIN_BYTES: usize = SMALL_REWRITE_BYTES as usize / 2;
+/// A change is flushed at once if it frees more than the room, and the margin, divided by this.
+const FREED_DIVISOR: u64 = 8;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// What the caller does with a rewrite that has no room yet.
@@ -112,7 +114,7 @@ impl DiskReserve {
         self.unflushed.store(bytes, Relaxed);
     }
 
-    /// Whether a rewrite has waited for room since the last call.
+    /// Whether a rewrite has waited for room, or a flush would free much, since the last call.
     pub fn take_is_room_awaited(&self) -> bool {
         self.is_room_awaited.swap(false, Relaxed)
     }
@@ -234,6 +236,12 @@ impl DiskReserve {
         let edit = old.replace_with(record);
         if let Edit::Plain(Change::Put(bytes)) = &edit {
             self.admit_bytes(bytes.len(), if_no_room, adds_data)?;
+            // The old value keeps its space until this change is flushed.
+            let freed =
+                old.bytes.map_or(0, |old| Record::stored_bytes(old).saturating_sub(bytes.len()));
+            if freed as u64 > self.room().max(self.margin()) / FREED_DIVISOR {
+                self.is_room_awaited.store(true, Relaxed);
+            }
         }
         Ok(self.counted(edit))
     }
