@@ -1,0 +1,134 @@
+//! Commands that describe how a key is kept: `OBJECT` and `MEMORY`.
+
+use bytes::Bytes;
+use kvasir_core::redis::number::parse_integer;
+
+use crate::call::{Call, integer, keyword};
+use crate::error::{CommandError, CommandResult};
+
+/// Estimated overhead per key, beyond its name and its value.
+const KEY_OVERHEAD_BYTES: usize = 64;
+/// Redis keeps a string of up to this length in one allocation with its header.
+const EMBEDDED_MAX_BYTES: usize = 44;
+/// Redis quotes no more of an unknown subcommand.
+const QUOTED_MAX_BYTES: usize = 128;
+
+const OBJECT_HELP: &[&str] = &[
+    "OBJECT <subcommand> [<arg> ...]. Subcommands are:",
+    "ENCODING <key>",
+    "    Return the encoding that Redis would use for the value of <key>.",
+    "REFCOUNT <key>",
+    "    Return 1 if <key> exists.",
+    "HELP",
+    "    Print this help.",
+];
+const MEMORY_HELP: &[&str] = &[
+    "MEMORY <subcommand> [<arg> ...]. Subcommands are:",
+    "USAGE <key> [SAMPLES <count>]",
+    "    Return the estimated bytes of <key> and its value on each replica.",
+    "HELP",
+    "    Print this help.",
+];
+
+#[derive(Clone, Copy)]
+enum Property {
+    Encoding,
+    RefCount,
+    Frequency,
+    IdleTime,
+}
+
+const PROPERTIES: &[(&str, Property)] = &[
+    ("encoding", Property::Encoding),
+    ("refcount", Property::RefCount),
+    ("freq", Property::Frequency),
+    ("idletime", Property::IdleTime),
+];
+
+pub(crate) fn object(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    let Some(property) = keyword(&args[1], PROPERTIES) else {
+        return help(call, args, OBJECT_HELP);
+    };
+    let [_, _, key] = args else { return Err(wrong_arity(call, &args[1])) };
+    let Some(entry) = call.read(key) else { return call.reply.null() };
+    match property {
+        Property::Encoding => call.reply.bulk(encoding(&entry.value).as_bytes()),
+        Property::RefCount => call.reply.integer(1),
+        Property::Frequency => Err(CommandError::new(
+            "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \
+             note that when switching between policies at runtime LRU and LFU data will take some \
+             time to adjust.",
+        )),
+        Property::IdleTime => {
+            Err(CommandError::new("ERR key access time and frequency are not tracked"))
+        }
+    }
+}
+
+/// Returns the encoding that Redis would use after a `SET` of this value.
+fn encoding(value: &[u8]) -> &'static str {
+    match value.len() {
+        length if length > EMBEDDED_MAX_BYTES => "raw",
+        _ if parse_integer(value).is_some() => "int",
+        _ => "embstr",
+    }
+}
+
+pub(crate) fn memory(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    if !args[1].eq_ignore_ascii_case(b"usage") {
+        return help(call, args, MEMORY_HELP);
+    }
+    let [_, _, key, options @ ..] = args else { return Err(wrong_arity(call, &args[1])) };
+    for option in options.chunks(2) {
+        match option {
+            [word, count] if word.eq_ignore_ascii_case(b"samples") && integer(count)? >= 0 => {}
+            _ => return Err(CommandError::SYNTAX),
+        }
+    }
+    match call.peek(key) {
+        Some(entry) => call.reply.count(KEY_OVERHEAD_BYTES + key.len() + entry.value.len()),
+        None => call.reply.null(),
+    }
+}
+
+/// Answers the subcommand `HELP`, and refuses any other.
+fn help(call: &mut Call, args: &[Bytes], lines: &[&'static str]) -> CommandResult {
+    let subcommand = &args[1];
+    if !subcommand.eq_ignore_ascii_case(b"help") {
+        let quoted = &subcommand[..subcommand.len().min(QUOTED_MAX_BYTES)];
+        let advice = format!("'. Try {} HELP.", call.name.to_ascii_uppercase());
+        return Err(CommandError::quoting("ERR unknown subcommand '", quoted, &advice));
+    }
+    if args.len() != 2 {
+        return Err(wrong_arity(call, subcommand));
+    }
+    call.reply.array(lines.len())?;
+    lines.iter().try_for_each(|line| call.reply.simple(line))
+}
+
+fn wrong_arity(call: &Call, subcommand: &[u8]) -> CommandError {
+    let subcommand = String::from_utf8_lossy(subcommand).to_ascii_lowercase();
+    CommandError::wrong_arity(&format!("{}|{subcommand}", call.name))
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::tests::{MemoryKeyspace, SYNTAX, request, text};
+
+    #[test]
+    fn object_and_memory_describe_a_key() {
+        let mut keyspace = MemoryKeyspace::new();
+        keyspace.expect(&[("mset n -5 short x*44 long x*45", "+OK")]).expect_unchanged(&[
+            ("object encoding n; object ENCODING short", "$3 int $6 embstr"),
+            ("object encoding long; object refcount n; object freq none", "$3 raw :1 $-1"),
+            ("object idletime n", "-ERR key access time and frequency are not tracked"),
+            ("object Encoding", "-ERR wrong number of arguments for 'object|encoding' command"),
+            ("object Size n", "-ERR unknown subcommand 'Size'. Try OBJECT HELP."),
+            ("memory usage n; memory usage n samples 0; memory usage none", ":67 :67 $-1"),
+            ("memory usage n samples -1", SYNTAX),
+            ("memory usage n samples", SYNTAX),
+            ("memory help me", "-ERR wrong number of arguments for 'memory|help' command"),
+        ]);
+        assert!(text(keyspace.replies(&request("object help"))).starts_with("*7 +OBJECT "));
+    }
+}

@@ -1,0 +1,350 @@
+//! A request: commands that run together, and their encoding.
+//!
+//! ```text
+//! request = protocol:u8 part*
+//! part    = WATCH database:u8 key | REQUIRE database:u8 key stamp | code database:u8 count argument*
+//! ```
+//!
+//! Codes and counts are varints, and keys and arguments follow their lengths. A command's code
+//! (`table.rs`) takes the place of its name.
+
+use std::ops::Range;
+
+use bytes::Bytes;
+use kvasir_core::ring::DATABASES;
+use smallvec::SmallVec;
+
+use crate::access::KeyUse;
+use crate::call::{Call, Limits, is_valid_key, stamp_of};
+use crate::error::{CommandResult, ReplyTooLarge};
+use crate::keyspace::{Keyspace, Stamp};
+use crate::outcome;
+use crate::table::{self, Command};
+use crate::wire::{Reader, put_bytes, put_stamp, put_varint};
+
+const RESP2: u8 = 2;
+const RESP3: u8 = 3;
+const WATCH: usize = 0;
+const REQUIRE: usize = 1;
+const _: () = assert!(REQUIRE < table::FIRST_CODE);
+/// The longest encoding of a code, count or length.
+const VARINT_MAX_BYTES: usize = 5;
+
+/// Encodes a request. Its *items* are the commands and watches, which have one reply each.
+#[derive(Clone, Debug)]
+pub struct RequestBuilder {
+    /// Empty until the first part, so that an unused builder allocates nothing.
+    buffer: Vec<u8>,
+    protocol: u8,
+    items: usize,
+    may_write: bool,
+}
+
+impl RequestBuilder {
+    pub fn new(resp3: bool) -> Self {
+        let protocol = if resp3 { RESP3 } else { RESP2 };
+        Self { buffer: Vec::new(), protocol, items: 0, may_write: false }
+    }
+
+    /// Adds a command. `args` begin with its name. If their number is wrong, its reply says so.
+    pub fn command(&mut self, database: u8, command: &'static Command, args: &[Bytes]) {
+        let args = args.get(1..).unwrap_or_default();
+        let args_bytes: usize = args.iter().map(|arg| VARINT_MAX_BYTES + arg.len()).sum();
+        self.begin_part(command.code, database, VARINT_MAX_BYTES + args_bytes);
+        put_varint(&mut self.buffer, args.len());
+        for arg in args {
+            put_bytes(&mut self.buffer, arg);
+        }
+        self.items += 1;
+        self.may_write |= command.may_write();
+    }
+
+    /// Adds an item whose reply is the key's stamp.
+    pub fn watch(&mut self, database: u8, key: &Bytes) {
+        self.begin_part(WATCH, database, VARINT_MAX_BYTES + key.len());
+        put_bytes(&mut self.buffer, key);
+        self.items += 1;
+    }
+
+    /// Makes the whole request run only if the key has this stamp beforehand. This is no item.
+    pub fn require(&mut self, database: u8, key: &Bytes, stamp: Stamp) {
+        self.begin_part(REQUIRE, database, VARINT_MAX_BYTES + key.len() + size_of::<Stamp>());
+        put_bytes(&mut self.buffer, key);
+        put_stamp(&mut self.buffer, stamp);
+    }
+
+    fn begin_part(&mut self, code: usize, database: u8, body_max_bytes: usize) {
+        self.buffer.reserve(2 + VARINT_MAX_BYTES + body_max_bytes);
+        if self.buffer.is_empty() {
+            self.buffer.push(self.protocol);
+        }
+        put_varint(&mut self.buffer, code);
+        self.buffer.push(database);
+    }
+
+    /// Whether nothing was added. A request with only conditions is not empty, since it can abort.
+    pub fn is_empty(&self) -> bool {
+        self.buffer.is_empty()
+    }
+
+    /// Returns the number of items.
+    pub fn len(&self) -> usize {
+        self.items
+    }
+
+    /// Returns the size of the encoded parts so far.
+    pub fn size_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
+    pub fn may_write(&self) -> bool {
+        self.may_write
+    }
+
+    pub fn finish(mut self) -> Bytes {
+        if self.buffer.is_empty() {
+            self.buffer.push(self.protocol);
+        }
+        self.buffer.into()
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MalformedRequest {
+    #[error("a Redis request is malformed")]
+    Encoding,
+    /// The sender may be of a later version.
+    #[error("a Redis request has the unknown command number {0}")]
+    UnknownCommand(usize),
+}
+
+#[derive(Clone, Debug)]
+pub struct Request {
+    resp3: bool,
+    items: SmallVec<Item, 1>,
+    /// The arguments of all items. Those of a command begin with its name.
+    args: SmallVec<Bytes, 5>,
+    conditions: Vec<Condition>,
+}
+
+#[derive(Clone, Debug)]
+struct Item {
+    database: u8,
+    /// `None` for a watch, whose only argument is its key.
+    command: Option<&'static Command>,
+    /// Indexes into [`Request::args`].
+    args: Range<usize>,
+}
+
+#[derive(Clone, Debug)]
+struct Condition {
+    database: u8,
+    key: Bytes,
+    stamp: Stamp,
+}
+
+impl Request {
+    /// Keys and arguments share the buffer. Memory grows only with what has been read from it.
+    pub fn decode(bytes: Bytes) -> Result<Self, MalformedRequest> {
+        let mut reader = Reader::new(&bytes);
+        let resp3 = match reader.u8() {
+            Some(RESP2) => false,
+            Some(RESP3) => true,
+            _ => return Err(MalformedRequest::Encoding),
+        };
+        let mut request =
+            Self { resp3, items: SmallVec::new(), args: SmallVec::new(), conditions: Vec::new() };
+        while reader.remaining() > 0 {
+            let part = match reader.varint().ok_or(MalformedRequest::Encoding)? {
+                WATCH => request.decode_item(None, &mut reader),
+                REQUIRE => request.decode_condition(&mut reader),
+                code => {
+                    let command =
+                        table::by_code(code).ok_or(MalformedRequest::UnknownCommand(code));
+                    request.decode_item(Some(command?), &mut reader)
+                }
+            };
+            part.ok_or(MalformedRequest::Encoding)?;
+        }
+        Ok(request)
+    }
+
+    fn decode_item(
+        &mut self,
+        command: Option<&'static Command>,
+        reader: &mut Reader,
+    ) -> Option<()> {
+        let (database, start) = (decode_database(reader)?, self.args.len());
+        let count = match command {
+            Some(command) => {
+                self.args.push(Bytes::from_static(command.name.as_bytes()));
+                reader.varint()?
+            }
+            None => 1,
+        };
+        for _ in 0..count {
+            self.args.push(reader.bytes()?);
+        }
+        self.items.push(Item { database, command, args: start..self.args.len() });
+        Some(())
+    }
+
+    fn decode_condition(&mut self, reader: &mut Reader) -> Option<()> {
+        let database = decode_database(reader)?;
+        self.conditions.push(Condition { database, key: reader.bytes()?, stamp: reader.stamp()? });
+        Some(())
+    }
+
+    /// Equals [`RequestBuilder::may_write`].
+    pub fn may_write(&self) -> bool {
+        self.items.iter().any(|item| item.command.is_some_and(Command::may_write))
+    }
+
+    /// Names every valid key that a run can touch, once for each use.
+    pub fn keys(&self) -> impl Iterator<Item = KeyUse> {
+        let stamped = |database, key: &Bytes| KeyUse {
+            database,
+            key: key.clone(),
+            needs_load: true,
+            may_write: false,
+        };
+        let required = self.conditions.iter().map(move |one| stamped(one.database, &one.key));
+        let watches = self.items.iter().filter(|item| item.command.is_none());
+        let watched = watches.map(move |item| stamped(item.database, &self.args[item.args.start]));
+        let of_commands = self.items.iter().filter_map(|item| {
+            Some(item.command?.key_uses(item.database, &self.args[item.args.clone()]))
+        });
+        required.chain(watched).chain(of_commands.flatten()).filter(|used| is_valid_key(&used.key))
+    }
+
+    /// Runs the items in order, and returns the encoded [`Outcome`](crate::Outcome).
+    pub fn run(
+        &self,
+        keyspace: &mut impl Keyspace,
+        limits: Limits,
+    ) -> Result<Bytes, ReplyTooLarge> {
+        self.run_on(keyspace, limits)
+    }
+
+    fn run_on(&self, keyspace: &mut dyn Keyspace, limits: Limits) -> Result<Bytes, ReplyTooLarge> {
+        if self.conditions.iter().any(|one| stamp_of(keyspace, one.database, &one.key) != one.stamp)
+        {
+            return Ok(outcome::aborted());
+        }
+        let reply = outcome::begin(self.items.len(), limits.reply_max_bytes, self.resp3);
+        let mut call = Call::new(keyspace, limits.value_max_bytes, reply);
+        for item in &self.items {
+            // Any other error has become the item's reply.
+            self.run_item(item, &mut call).map_err(|_| ReplyTooLarge)?;
+        }
+        Ok(outcome::finish(call.reply, call.hits, call.misses))
+    }
+
+    fn run_item(&self, item: &Item, call: &mut Call) -> CommandResult {
+        let args = &self.args[item.args.clone()];
+        call.database = item.database;
+        let Some(command) = item.command else {
+            let stamp = call.stamp(&args[0]);
+            return outcome::add_stamp(&mut call.reply, stamp);
+        };
+        let start = outcome::begin_reply(&mut call.reply)?;
+        let result = command.run(call, args);
+        outcome::end_reply(&mut call.reply, start, result)
+    }
+}
+
+fn decode_database(reader: &mut Reader) -> Option<u8> {
+    reader.u8().filter(|database| usize::from(*database) < DATABASES.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::tests::{LIMITS, MemoryKeyspace, add, request, text};
+    use crate::{Outcome, Reply};
+
+    fn decoded(builder: RequestBuilder) -> Request {
+        Request::decode(builder.finish()).unwrap()
+    }
+
+    #[test]
+    fn encoding_is_stable_and_shared_by_the_keys() {
+        let mut builder = RequestBuilder::new(true);
+        assert!(builder.is_empty() && decoded(builder.clone()).items.is_empty());
+        builder.require(1, &"r".into(), [0; 3]);
+        assert!(!builder.is_empty() && builder.items == 0);
+        builder.watch(2, &"w".into());
+        assert!(!builder.may_write());
+        add(&mut builder, 3, "SET k value");
+        assert!(builder.may_write() && builder.len() == 2);
+        let bytes = builder.finish();
+        let tail = b"\x00\x02\x01w\x09\x03\x02\x01k\x05value";
+        assert_eq!(bytes, [&b"\x03\x01\x01\x01r"[..], &[0; 24], tail].concat());
+        let keys: Vec<_> = Request::decode(bytes.clone()).unwrap().keys().collect();
+        let uses = keys.iter().map(|used| (used.database, used.needs_load, used.may_write));
+        assert!(uses.eq([(1, true, false), (2, true, false), (3, false, true)]));
+        assert!(keys.iter().all(|used| bytes.as_ptr_range().contains(&used.key.as_ptr())));
+    }
+
+    #[test]
+    fn malformed_requests_are_refused() {
+        let error = |bytes| Request::decode(Bytes::from_static(bytes)).unwrap_err();
+        for bytes in [
+            &b""[..],
+            b"\x04",
+            b"\x02\x08\x10\x01\x01k",
+            b"\x02\x08\x00\x01\x02k",
+            b"\x02\x08\x00\xff\xff\xff\xff\x0f",
+            b"\x02\x08\x00\x01\xff\xff\xff\xff\xff\x01",
+        ] {
+            assert_eq!(error(bytes), MalformedRequest::Encoding, "{bytes:?}");
+        }
+        assert_eq!(error(b"\x02\xe8\x07\x00\x00"), MalformedRequest::UnknownCommand(1_000));
+    }
+
+    #[test]
+    fn each_command_has_its_own_database_and_failure() {
+        let mut builder = RequestBuilder::new(true);
+        for (database, line) in [(1, "set k v"), (0, "get k"), (1, "get"), (1, "mget k l")] {
+            add(&mut builder, database, line);
+        }
+        assert_eq!(
+            text(MemoryKeyspace::new().replies(&decoded(builder))),
+            "+OK _ -ERR wrong number of arguments for 'get' command *2 $1 v _"
+        );
+    }
+
+    #[test]
+    fn changed_stamp_aborts_the_whole_request() {
+        let (mut keyspace, keys) = (MemoryKeyspace::new(), ["k", ""].map(Bytes::from));
+        let mut builder = RequestBuilder::new(false);
+        keys.iter().for_each(|key| builder.watch(0, key));
+        let stamps = keyspace.replies(&decoded(builder));
+        let mut builder = RequestBuilder::new(false);
+        add(&mut builder, 0, "incr k");
+        for (key, reply) in keys.iter().zip(stamps) {
+            let Reply::Stamp(stamp) = reply else { panic!("{reply:?}") };
+            builder.require(0, key, stamp);
+        }
+        let exec = decoded(builder);
+        assert_eq!(text(keyspace.replies(&exec)), ":1");
+        assert_eq!(keyspace.outcome(&exec), Outcome::Aborted);
+        assert_eq!(keyspace.puts.len(), 1);
+    }
+
+    #[test]
+    fn run_stops_at_the_reply_limit() {
+        let mut keyspace = MemoryKeyspace::new();
+        let limits = Limits { reply_max_bytes: 150, ..LIMITS };
+        let request = request("set k v*64; mget k k k k; set later v");
+        assert_eq!(request.run(&mut keyspace, limits), Err(ReplyTooLarge));
+        assert_eq!((keyspace.reads.len(), keyspace.puts.len()), (2, 1));
+    }
+
+    #[test]
+    fn only_lookups_for_the_client_are_hits_and_misses() {
+        let lines = "incr k; set k 1 nx; del l; expire k 9; mget k l; ttl k; getset k 2; get ''";
+        let replies = MemoryKeyspace::new().replies(&request(lines));
+        assert_eq!((replies.hits, replies.misses), (3, 2));
+    }
+}
