@@ -10,6 +10,7 @@ import signal
 from harness import (
     ADMIN,
     HOST,
+    SERIAL,
     ErrorReply,
     Server,
     call,
@@ -17,6 +18,7 @@ from harness import (
     has_two_replicas,
     http_json,
     kvasir,
+    metrics,
     receive_reply,
     until,
     valkey,
@@ -95,12 +97,13 @@ class Cluster:
 class Kvasir(Cluster):
     """`kvasir dev` injects the faults itself. Its partition drops frames silently."""
 
-    def __init__(self, base_port, program, nodes=3, workers=None):
+    def __init__(self, base_port, program, nodes=3, workers=None, is_serial=False):
         super().__init__(base_port)
-        self.program, self.nodes, self.workers = program, nodes, workers
+        self.program, self.nodes, self.workers, self.is_serial = program, nodes, workers, is_serial
 
     def launch(self):
-        server = self.stack.enter_context(kvasir(self.program, self.nodes, self.workers, base_port=self.base_port))
+        settings = [SERIAL] if self.is_serial else []
+        server = self.stack.enter_context(kvasir(self.program, self.nodes, self.workers, None, settings, self.base_port))
         self.client_port, self.console = server.port, server.console
 
     def is_healthy(self):
@@ -108,7 +111,9 @@ class Kvasir(Cluster):
         return all(status.get("cluster", {}).get("membersUp") == self.nodes for status in statuses)
 
     def victim(self):
-        return self.nodes - 1
+        if not self.is_serial:
+            return self.nodes - 1
+        return next(node for node in range(self.nodes) if metrics(self.base_port + ADMIN + node)["kvasir_journal_leader"])
 
     def delay(self, seconds):
         for node in range(self.nodes):

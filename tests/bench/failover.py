@@ -8,7 +8,8 @@ All clients have the same policy. After an error or a timeout they reconnect and
 then after 50 ms. They take the next endpoint, or ask the next of Valkey's three Sentinels, whose announcements they also
 follow. A client skips the writes that fall due while it waits.
 
-`synced` is Valkey with Kvasir's durability: `appendfsync always`, and `WAITAOF 1 1` after each write.
+`synced` is Valkey with Kvasir's durability: `appendfsync always`, and `WAITAOF 1 1` after each write. `serial` is a
+Kvasir database of that mode, whose leader fails.
 """
 
 import asyncio
@@ -28,7 +29,13 @@ CLIENTS, RATE, VALUE_BYTES = 12, 100, 200
 # In seconds. The first three count from the fault.
 START, HEAL, END, BACKOFF, WAIT_MAX, CHART_STEP = -3, 10, 14, 0.05, 60, 0.5
 FAULTS = ("killed", "frozen", "cut-off")
-SYSTEMS = {"kvasir": "Kvasir", "synced": "Valkey, synced", "defaults": "Valkey, defaults", "etcd": "etcd"}
+SYSTEMS = {
+    "kvasir": "Kvasir",
+    "serial": "Kvasir, serial",
+    "synced": "Valkey, synced",
+    "defaults": "Valkey, defaults",
+    "etcd": "etcd",
+}
 
 
 class Write(NamedTuple):
@@ -75,8 +82,8 @@ class Run:
         self.writes, self.lost, self.retries = [], 0, 0
         # Proxies cost time that Kvasir does not pay, so only the fault that needs them has them.
         proxied = fault == "cut-off"
-        if system == "kvasir":
-            self.cluster = Kvasir(port, args.kvasir)
+        if system in ("kvasir", "serial"):
+            self.cluster = Kvasir(port, args.kvasir, is_serial=system == "serial")
         elif system == "etcd":
             self.cluster = Etcd(port, args.etcd, proxied)
         else:
@@ -187,7 +194,7 @@ def main():
     args = parser.parse_args()
     if args.chart and not args.chart.parent.is_dir():
         parser.error(f"--chart: there is no folder {args.chart.parent}")
-    programs = {"kvasir": args.kvasir, "etcd": args.etcd}
+    programs = {"kvasir": args.kvasir, "serial": args.kvasir, "etcd": args.etcd}
     print_versions(*dict.fromkeys(programs.get(system, "valkey-server") for system in args.systems))
     print(f"- clients time out after {args.timeout:g} s, Sentinels after {args.down_after:g} s; runs: {args.runs}")
     results = {(system, fault): [] for fault in args.faults for system in args.systems}

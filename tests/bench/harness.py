@@ -22,6 +22,8 @@ HOST = "127.0.0.1"
 BASE_PORT = int(os.environ.get("KVASIR_BENCH_PORT", 18600))
 # Port offsets of `kvasir dev`.
 HTTP, ADMIN, REDIS = 0, 200, 300
+# Gives new Redis databases the mode `serial`.
+SERIAL = "redis.serial_by_default=true"
 TICK_US = 1_000_000 / os.sysconf("SC_CLK_TCK")
 
 

@@ -106,6 +106,13 @@ pub struct TimeSpent {
     pub lease_ms: f64,
     pub disk_ms: f64,
     pub peer_ms: f64,
+    /// In a database of mode `serial`: until a leader answered, for its loads, and for its commit.
+    #[serde(default)]
+    pub leader_ms: f64,
+    #[serde(default)]
+    pub load_ms: f64,
+    #[serde(default)]
+    pub commit_ms: f64,
     pub other_ms: f64,
     /// The peer with the longest single wait.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -158,6 +165,9 @@ impl fmt::Display for TimeSpent {
             ("lease", self.lease_ms),
             ("disk", self.disk_ms),
             (&peer, self.peer_ms),
+            ("leader", self.leader_ms),
+            ("load", self.load_ms),
+            ("commit", self.commit_ms),
         ];
         parts.sort_by(|a, b| b.1.total_cmp(&a.1));
         let least = parts.iter().map(|(_, ms)| ms).sum::<f64>() / 20.0;

@@ -172,7 +172,7 @@ fn durability(text: &str) -> Result<Durability, String> {
 }
 
 fn mode(text: &str) -> Result<Mode, String> {
-    parse_enum(text, "siblings, lastWriteWins or redis")
+    parse_enum(text, "siblings, lastWriteWins, redis or serial")
 }
 
 fn atomic(text: &str) -> Result<AtomicMode, String> {
@@ -417,7 +417,7 @@ mod tests {
         }
         assert_eq!(mode("lastWriteWins"), Ok(Mode::LastWriteWins));
         assert_eq!(durability("each"), Ok(Durability::Each));
-        assert!(mode("lww").unwrap_err().contains("siblings, lastWriteWins or redis"));
+        assert!(mode("lww").unwrap_err().contains("siblings, lastWriteWins, redis or serial"));
     }
 
     #[test]

@@ -35,6 +35,9 @@ pub struct RedisConfig {
     /// Maximum total size of the messages that wait for one subscriber. Beyond it, the subscriber
     /// is disconnected.
     pub subscriber_max_bytes: Size,
+    /// For test clusters: a database that is created by its first command gets the mode `serial`
+    /// instead of `redis`. Use the same value on all nodes.
+    pub serial_by_default: bool,
 }
 
 impl RedisConfig {
@@ -55,6 +58,7 @@ impl Default for RedisConfig {
             large_collection_bytes: Size(4 << 10),
             pipeline_max_bytes: Size(64 << 20),
             subscriber_max_bytes: Size(32 << 20),
+            serial_by_default: false,
         }
     }
 }

@@ -15,7 +15,7 @@ const SCAN_KEYS = 1_000;
 const SEARCH_MS = 5_000;
 
 /** @type {Record<string, string>} */
-const MODES = { siblings: "Siblings", lastWriteWins: "Last write wins", redis: "Redis" };
+const MODES = { siblings: "Siblings", lastWriteWins: "Last write wins", redis: "Redis", serial: "Redis, serial" };
 
 /** @typedef {{ prefix: Bytes, conflicts: boolean }} Filter */
 /** @typedef {{ name: Bytes, settings: Settings, isDeclared: boolean, usage?: Usage["buckets"][string] }} Bucket */

@@ -224,7 +224,7 @@ export interface SlowRequest extends KeyName {
   client?: string;
   count: number;
   durationMs: number;
-  spent: { queueMs: number; leaseMs: number; diskMs: number; peerMs: number; otherMs: number; peer?: string };
+  spent: { queueMs: number; leaseMs: number; diskMs: number; peerMs: number; leaderMs: number; loadMs: number; commitMs: number; otherMs: number; peer?: string };
 }
 
 export interface Top {

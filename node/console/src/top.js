@@ -31,8 +31,8 @@ function nodeRow(cluster, { id, roundTripMs, slow, requests, failure }) {
 
 /** @type {(cluster: Cluster, request: SlowRequest) => Child[]} */
 function requestRow(cluster, request) {
-  const { queueMs, leaseMs, diskMs, peerMs, otherMs, peer = "" } = request.spent;
-  const all = Object.entries({ Queue: queueMs, Lease: leaseMs, Disk: diskMs, [`Peer ${nameOf(cluster, peer)}`]: peerMs, Other: otherMs });
+  const { queueMs, leaseMs, diskMs, peerMs, leaderMs, loadMs, commitMs, otherMs, peer = "" } = request.spent;
+  const all = Object.entries({ Queue: queueMs, Lease: leaseMs, Disk: diskMs, [`Peer ${nameOf(cluster, peer)}`]: peerMs, Leader: leaderMs, Load: loadMs, Commit: commitMs, Other: otherMs });
   const parts = all.filter(([, ms]) => ms > request.durationMs * SHARE_MIN).sort(([, a], [, b]) => b - a);
   return [
     duration(request.agoMs),

@@ -17,6 +17,7 @@ pub mod pubsub;
 pub mod remote;
 pub mod replica;
 pub mod serve;
+pub mod shard;
 pub mod shared;
 pub mod small_files;
 mod socket;

@@ -21,6 +21,7 @@ use crate::edge::redis::stats::RedisStats;
 use crate::peer::{LocalHello, PeerStats};
 use crate::pubsub::Hub;
 use crate::replica::{HintStore, MoveTracker, ReclaimOwner, Replica, SharedView, Watches};
+use crate::shard::ShardHandle;
 use crate::tls::Tls;
 
 pub struct NodeContext {
@@ -48,6 +49,7 @@ pub struct NodeContext {
     pub serial: Arc<SerialState>,
     pub watches: Arc<Watches>,
     pub pubsub: Arc<Hub>,
+    pub shard: ShardHandle,
     pub http_stats: Arc<HttpStats>,
     pub redis_stats: Arc<RedisStats>,
     pub hot_keys: Arc<HotKeys>,

@@ -54,6 +54,15 @@ pub enum Edit<D: ?Sized> {
     /// Like [`Change::Put`], but does not store again the [end](crate::shared_end_bytes) that the
     /// value shares with the old one. Reads then need both, so this suits a short-lived value.
     Splice(Bytes),
+    /// Appends a fragment to a value without a decoded form.
+    AppendPlain(Bytes),
+}
+
+/// The effect of [`crate::Store::extend`] on its key.
+pub enum Extension {
+    Plain(Change),
+    /// Appends a fragment to the value.
+    Append(Bytes),
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -95,6 +104,7 @@ impl<D: Decoded> Edit<D> {
         match self {
             Self::Plain(change) => Edit::Plain(change),
             Self::Splice(value) => Edit::Splice(value),
+            Self::AppendPlain(fragment) => Edit::AppendPlain(fragment),
             Self::Put(value, decoded) => Edit::Put(value, decoded),
             Self::Append(fragment, decoded) => Edit::Append(fragment, decoded),
         }

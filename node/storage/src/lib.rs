@@ -39,7 +39,7 @@ pub mod ticket;
 mod version;
 pub mod volume;
 
-pub use decoded::{Decoded, DecodedStats, Edit, Stored};
+pub use decoded::{Decoded, DecodedStats, Edit, Extension, Stored};
 pub use disk::{AppendFile, DirLock, Disk, MemoryDisk, RandomRead, RealDisk, Space};
 pub use error::{Damage, IoFailure, OpenError, ReadError, SalvageError, WriteError};
 pub use key::TableKey;

@@ -205,7 +205,7 @@ impl From<&ring::BucketSettings> for BucketSettings {
             mode: Some(match settings.mode {
                 Mode::Siblings => BucketMode::Siblings,
                 Mode::LastWriteWins => BucketMode::LastWriteWins,
-                Mode::Redis => BucketMode::Redis,
+                Mode::Redis | Mode::Serial => BucketMode::Redis,
             }),
             atomic: Some(match settings.atomic {
                 AtomicMode::Off => BucketAtomic::Off,

@@ -72,6 +72,7 @@ mod relocate;
 mod rename;
 mod rename_races;
 mod sequential;
+mod serial;
 mod shapes;
 mod siblings;
 mod slow_clock;

@@ -167,6 +167,7 @@ const NODE: &[ImportRule] = &[
             "replica",
         ],
     ),
+    ("shard", &["coordinator", "peer", "replica", "small_files"]),
     ("edge/access", &["remote", "config"]),
     ("edge/admission", &["backpressure", "coordinator"]),
     ("edge/stats", &["diagnosis"]),
@@ -198,6 +199,7 @@ const NODE: &[ImportRule] = &[
     (
         "edge/redis",
         &[
+            "shard",
             "edge/connection_migration",
             "config",
             "diagnosis",
@@ -224,10 +226,11 @@ const NODE: &[ImportRule] = &[
         "edge/bounds",
         &["config", "backpressure", "peer", "pubsub", "edge/admission", "edge/http", "edge/redis"],
     ),
-    ("edge/settings", &["cluster", "coordinator", "replica", "edge/buckets"]),
+    ("edge/settings", &["cluster", "shard", "coordinator", "replica", "edge/buckets"]),
     (
         "shared",
         &[
+            "shard",
             "diagnosis",
             "tls",
             "config",
@@ -267,11 +270,22 @@ const NODE: &[ImportRule] = &[
     ),
     (
         "peer_service",
-        &["batcher", "planted", "peer", "pubsub", "replica", "cluster", "coordinator", "edge/http"],
+        &[
+            "shard",
+            "batcher",
+            "planted",
+            "peer",
+            "pubsub",
+            "replica",
+            "cluster",
+            "coordinator",
+            "edge/http",
+        ],
     ),
     (
         "serve",
         &[
+            "shard",
             "migrate",
             "diagnosis",
             "edge/connection_migration",
@@ -314,6 +328,26 @@ const CERTIFICATES: &[ImportRule] = &[
     ("key", &["error"]),
     ("certificate", &["error", "subject", "key"]),
     ("authority", &["error", "subject", "key", "certificate"]),
+];
+
+const JOURNAL: &[ImportRule] = &[
+    ("effects", &[]),
+    ("journal", &[]),
+    ("message", &[]),
+    ("planted", &[]),
+    ("quorum", &[]),
+    ("acceptor", &["journal", "message", "planted"]),
+    ("replication", &["journal", "message", "quorum"]),
+    ("candidate", &["journal", "message", "planted", "quorum", "replication"]),
+];
+
+const SHARD: &[ImportRule] = &[
+    ("liveness", &[]),
+    ("message", &[]),
+    ("host", &["message"]),
+    ("sender", &["host", "message"]),
+    ("leader", &["host", "message"]),
+    ("member", &["host", "leader", "liveness", "message", "sender"]),
 ];
 
 /// `kvasir-script`: limits and conversions at the bottom, a script's globals above them, and the
@@ -471,10 +505,20 @@ const CRATES: &[(&str, &str, &[ImportRule], &[&str])] = &[
             "kvasir_config",
             "kvasir_client",
             "kvasir_script",
+            "kvasir_commands",
+            "kvasir_journal",
+            "kvasir_shard",
         ],
     ),
     ("node/certificates/src/", "kvasir_certificates", CERTIFICATES, &[]),
     ("node/script/src/", "kvasir_script", SCRIPT, &[]),
+    ("node/journal/src/", "kvasir_journal", JOURNAL, &["kvasir_core"]),
+    (
+        "node/shard/src/",
+        "kvasir_shard",
+        SHARD,
+        &["kvasir_commands", "kvasir_core", "kvasir_journal"],
+    ),
     (
         "node/config/src/",
         "kvasir_config",

@@ -15,7 +15,7 @@ use bytes::Bytes;
 use hyper::Method;
 use kvasir_core::date::rfc3339;
 use kvasir_core::ring::{
-    BucketName, BucketSettings, RestoreLock, RestoreLocks, RestoreProgress, RestoreSource,
+    BucketName, BucketSettings, Mode, RestoreLock, RestoreLocks, RestoreProgress, RestoreSource,
     SettingsChange,
 };
 use tokio::time::Instant;
@@ -259,9 +259,11 @@ impl RestoreRun<'_> {
         let mut undeclared = Vec::new();
         for (bucket, settings) in &manifest.settings {
             let Some(bucket) = self.target_bucket(manifest, bucket) else { continue };
+            // A restore writes over HTTP, which a database of mode `serial` refuses.
+            let mode = if settings.mode == Mode::Serial { Mode::Redis } else { settings.mode };
             match cluster.buckets.get(&bucket) {
-                None => undeclared.push((bucket, settings.clone())),
-                Some(existing) if existing.mode == settings.mode => {}
+                None => undeclared.push((bucket, BucketSettings { mode, ..settings.clone() })),
+                Some(existing) if existing.mode == mode => {}
                 Some(_) => {
                     return Err(Failure::error(
                         format!(
@@ -410,7 +412,7 @@ mod tests {
         assert_eq!(compare_defaults(&usual, &usual).unwrap(), None);
         let expiring = BucketSettings { ttl: Some(60), ..usual.clone() };
         assert!(compare_defaults(&usual, &expiring).unwrap().unwrap().contains(r#""ttl":60"#));
-        let mode = kvasir_core::ring::Mode::LastWriteWins;
+        let mode = Mode::LastWriteWins;
         let refused = compare_defaults(&usual, &BucketSettings { mode, ..usual.clone() });
         assert!(refused.unwrap_err().hint.contains("lastWriteWins"));
     }

@@ -1,11 +1,15 @@
 //! Identifies dead records, and fingerprints them so that owners can compare them.
 
-use crate::version::SiblingSet;
+use crate::version::{Form, SiblingSet};
 
 /// Whether a record has no visible value from `cutoff_ms` on, no later timestamp or TTL deadline,
 /// and no uncommitted Paxos proposal. The age matters because an owner may miss the erasure. Every
 /// later write is newer than anything in that leftover record, and so is unaffected by it.
 pub fn is_dead(set: &SiblingSet, keeps_siblings: bool, cutoff_ms: u64) -> bool {
+    // Only its leader decides that a versioned value has expired.
+    if set.form() != Form::Merging && set.siblings().values().any(|one| one.has_value()) {
+        return false;
+    }
     // After an erasure, the next fencing number is a reading of the time.
     let clock_us = set.register().and_then(|register| register.clock_us).unwrap_or(0);
     let is_old = set.siblings().values().all(|sibling| sibling.timestamp.millis() <= cutoff_ms)

@@ -12,6 +12,7 @@
 //!    TTL that this replica missed, in which case rule 3 did not replicate it.
 //! 5. A value is freed only `reclaim.min_age` after it expired, which must exceed the clock skew.
 
+use crate::version::Form;
 use crate::version::dot::Dot;
 use crate::version::set::SiblingSet;
 use crate::version::sibling::{Payload, Sibling};
@@ -19,6 +20,9 @@ use crate::version::sibling::{Payload, Sibling};
 impl SiblingSet {
     /// Frees the values if the key had expired by `cutoff_ms`. Returns whether anything changed.
     pub fn free_expired(&mut self, cutoff_ms: u64) -> bool {
+        if self.form() != Form::Merging {
+            return false;
+        }
         let expired = self
             .siblings()
             .values()

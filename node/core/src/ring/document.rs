@@ -206,6 +206,8 @@ pub enum Mode {
     /// Like `lastWriteWins`, but a key's TTL can change separately from its value, as Redis
     /// commands require. Every member must run a version that supports it.
     Redis,
+    /// A Redis database whose requests one leader runs in order. Since feature level 10.
+    Serial,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

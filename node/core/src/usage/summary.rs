@@ -13,7 +13,8 @@ use crate::version::rank::Rank;
 use crate::version::reader::{CodecError, Reader};
 use crate::version::record::Record;
 use crate::version::timeline::{TIMELINE_VERSION, Timeline};
-use crate::version::{SiblingSet, Trailer};
+use crate::version::versioned::VERSIONED_LAYOUT;
+use crate::version::{SiblingSet, Trailer, Versioned};
 
 /// How long a key stays visible to reads. A longer time compares greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,7 +101,18 @@ impl RecordSummary {
         [a, b, c, d]
     }
 
+    fn read_versioned(mut reader: Reader<'_>) -> Result<Self, CodecError> {
+        let (head, has_value) = Versioned::read_head(&mut reader)?;
+        let written = Timestamp::from_millis(head.written_ms);
+        let any = has_value.then(|| Visibility::from_deadline(written, head.deadline_ms));
+        let any = any.unwrap_or_default();
+        Ok(Self { incarnation: head.incarnation, any, latest: any })
+    }
+
     fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {
+        if let [VERSIONED_LAYOUT, ..] = reader.rest() {
+            return Self::read_versioned(reader);
+        }
         let (incarnation, version) = reader.set_header()?;
         let mut timeline = match version {
             TIMELINE_VERSION.. => Timeline::read_head(&mut reader)?,

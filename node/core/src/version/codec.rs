@@ -1,5 +1,6 @@
 //! The binary encoding of sibling sets (*sets* below) and causal contexts, versions 1, 2 and 4.
-//! Version 3 is in [`table`], and versions 5 to 7 in `timeline`.
+//! Version 3 is in [`table`], 5 to 7 in `timeline`, 8 in [`super::versioned`], and 9 in
+//! [`super::batch`].
 //!
 //! Each value has exactly one encoding, because Merkle trees and digests compare hashes of the
 //! bytes. The decoder rejects any bytes that the encoder would not have written. It checks every
@@ -33,14 +34,16 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
+use super::batch::JOURNAL_LAYOUT;
 use super::counter::Target;
 use super::dot::Dot;
 use super::reader::{CodecError, Reader, bounded_vec, put_dot, put_number};
 use super::register::Ballot;
-use super::set::{Register, SiblingSet};
+use super::set::{Form, Register, SiblingSet};
 use super::sibling::{Payload, Sibling};
 use super::timeline::TIMELINE_VERSION;
 use super::version_vector::Context;
+use super::versioned::{VERSIONED_LAYOUT, Versioned};
 pub(crate) use sibling::{SiblingHeader, put_sibling};
 use table::TABLE_VERSION;
 
@@ -128,6 +131,11 @@ impl SiblingSet {
     }
 
     pub fn encode_into(&self, out: &mut Vec<u8>) {
+        match self.form() {
+            Form::Merging => {}
+            Form::Versioned => return self.versioned().iter().for_each(|one| one.encode_into(out)),
+            Form::Journal => return out.extend_from_slice(self.journal().map_or(&[], |all| all)),
+        }
         let (cleared, register) = (self.incarnation() > 0, self.register());
         let bit = |is_present, field| if is_present { field } else { 0 };
         let fields = bit(cleared, FIELD_INCARNATION)
@@ -211,6 +219,11 @@ impl SiblingSet {
 
     /// Reads a set that takes up the rest of the input.
     pub(crate) fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {
+        match reader.rest() {
+            [VERSIONED_LAYOUT, ..] => return Versioned::read(reader).map(Self::from),
+            [JOURNAL_LAYOUT, ..] => return Self::from_journal(reader.take_rest()),
+            _ => {}
+        }
         let is_large = Self::is_encoded_large(reader.rest());
         let (incarnation, register, version) = reader.envelope(Register::read)?;
         let set = match version {
@@ -268,12 +281,15 @@ impl Reader<'_> {
             version @ (SET_VERSION..=TABLE_VERSION | TIMELINE_VERSION..=FOLDED_VERSION) => {
                 return Ok((0, None, version));
             }
+            VERSIONED_LAYOUT => {
+                return Ok((self.number("an incarnation")?, None, VERSIONED_LAYOUT));
+            }
             ENVELOPE_VERSION => self.byte("an envelope")?,
             found => {
                 return Err(CodecError::UnknownVersion {
                     item: "set",
                     found,
-                    known: FOLDED_VERSION,
+                    known: JOURNAL_LAYOUT,
                 });
             }
         };

@@ -21,6 +21,8 @@
 //! - Writes: [`dot_allocator`] assigns dots (using `lanes` for increments) and validates incoming
 //!   contexts. [`token`] encodes a context for clients. [`register`] is the state of atomic
 //!   operations ([`crate::atomic`]).
+//! - Records that replace each other: [`versioned`] is a key that a leader writes, and [`batch`]
+//!   that leader's journal.
 //! - Cleanup: [`prune`] drops obsolete context entries.
 //! - TTLs: a [`Timeline`] holds the times that expiry needs. `rank` separates the order of writes
 //!   from their time.
@@ -31,6 +33,7 @@
 //! Data Types", 2018) used as a multi-value register, and dotted version vectors (Preguiça et al.,
 //! 2012).
 
+pub mod batch;
 pub mod codec;
 pub mod counter;
 pub mod dot;
@@ -56,8 +59,10 @@ pub(crate) mod sorted;
 pub(crate) mod timeline;
 pub mod token;
 pub mod version_vector;
+pub mod versioned;
 pub mod view;
 
+pub use batch::{Batch, BatchInfo, Position};
 pub use codec::Digest;
 pub use counter::{Counter, Increments};
 pub use dot::{Actor, Dot};
@@ -70,7 +75,7 @@ pub use pieces::Trailer;
 pub use reader::CodecError;
 pub use record::Record;
 pub use register::Ballot;
-pub use set::{Register, SiblingSet};
+pub use set::{Form, Register, SiblingSet};
 pub use shape::Shape;
 pub use sibling::{Payload, Sibling, Ttl};
 pub use siblings::{SiblingSummary, Siblings};
@@ -78,6 +83,7 @@ pub use sorted::{SortedMap, Summary};
 pub use timeline::Timeline;
 pub use token::{Token, TokenError, TokenKey};
 pub use version_vector::Context;
+pub use versioned::{Version, Versioned};
 pub use view::{Etag, Group, View, Vtag};
 
 #[cfg(test)]

@@ -186,10 +186,19 @@ impl<'a> Reader<'a> {
     #[inline(always)]
     pub(crate) fn value(&mut self, item: &'static str) -> Result<Bytes, CodecError> {
         let length = self.count(item, 1)?;
-        let bytes = self.take(length, item)?;
-        Ok(match self.shared {
+        self.take(length, item).map(|bytes| self.share(bytes))
+    }
+
+    pub(crate) fn take_rest(&mut self) -> Bytes {
+        let rest = std::mem::take(&mut self.rest);
+        self.share(rest)
+    }
+
+    #[inline(always)]
+    fn share(&self, bytes: &[u8]) -> Bytes {
+        match self.shared {
             Some(shared) => shared.slice_ref(bytes),
             None => Bytes::copy_from_slice(bytes),
-        })
+        }
     }
 }

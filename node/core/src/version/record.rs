@@ -6,22 +6,27 @@
 //! ```text
 //! record = version(1) flags(1) [actor] set        flags: 1 an actor follows
 //! ```
-//! A large collection wraps this in [pieces](super::pieces).
+//! A large collection wraps this in [pieces](super::pieces). A [journal](super::batch) is its own
+//! record.
 
 use bytes::Bytes;
 
+use super::batch::{JOURNAL_LAYOUT, position_bytes};
 use super::codec::Digest;
 use super::dot::Actor;
 use super::pieces::{BASE, FRAGMENT, Trailer, trailer_bytes};
 use super::reader::{CodecError, Reader, put_actor};
 use super::register::Ballot;
-use super::set::SiblingSet;
+use super::set::{Form, SiblingSet};
+use super::versioned::{Version, Versioned};
 
 pub const RECORD_VERSION: u8 = 1;
 
 const FLAG_CURRENT_ACTOR: u8 = 1;
 /// The size of an empty sibling set: the version and three zero counts.
 const EMPTY_SET_BYTES: usize = 4;
+/// The usual size of a versioned record without its value.
+const VERSIONED_HEADER_BYTES: usize = 32;
 
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Record {
@@ -40,8 +45,14 @@ impl Record {
 
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.set.size_estimate());
-        out.push(RECORD_VERSION);
-        self.put_current_actor(&mut out);
+        match self.set.form() {
+            Form::Merging => {
+                out.push(RECORD_VERSION);
+                self.put_current_actor(&mut out);
+            }
+            Form::Versioned => out.extend([RECORD_VERSION, 0]),
+            Form::Journal => {}
+        }
         self.set.encode_into(&mut out);
         out
     }
@@ -62,10 +73,12 @@ impl Record {
         Self::read(Reader::shared(bytes))
     }
 
-    /// Returns the bytes that replicas hash to compare their records: the sibling set, or the digest
-    /// of a large collection. The last piece of one suffices.
+    /// Returns the bytes that replicas hash to compare their records: the sibling set, the digest
+    /// of a large collection, or the position of a journal. The last piece of those suffices.
     pub fn compared_bytes(record: &[u8]) -> Option<&[u8]> {
-        Self::set_bytes(record).or_else(|| Some(&trailer_bytes(record)?[..size_of::<Digest>()]))
+        Self::set_bytes(record)
+            .or_else(|| Some(&trailer_bytes(record)?[..size_of::<Digest>()]))
+            .or_else(|| position_bytes(record))
     }
 
     /// Returns the size of a stored record, given at least its last piece.
@@ -106,6 +119,9 @@ impl Record {
     }
 
     fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {
+        if let [JOURNAL_LAYOUT, ..] = reader.rest() {
+            return SiblingSet::read(reader).map(Self::from_set);
+        }
         let Some(trailer) = Trailer::of(reader.rest()) else { return Self::read_whole(reader) };
         let mut record = Self::read_whole(reader.piece(BASE)?)?;
         while !reader.rest().is_empty() {
@@ -130,6 +146,31 @@ impl Record {
             return Err(CodecError::NotCanonical("a record has no dot of its current actor"));
         }
         Ok(self)
+    }
+}
+
+impl Versioned {
+    /// Returns the bytes that a replica stores.
+    pub fn encode_record(&self) -> Bytes {
+        let value_bytes = self.value.as_ref().map_or(0, Bytes::len);
+        let mut out = Vec::with_capacity(VERSIONED_HEADER_BYTES + value_bytes);
+        out.extend([RECORD_VERSION, 0]);
+        self.encode_into(&mut out);
+        out.into()
+    }
+
+    /// Decodes the result of [`Self::encode_record`]. The value shares its memory.
+    pub fn decode_record(record: &Bytes) -> Result<Self, CodecError> {
+        let mut reader = Reader::shared(record);
+        reader.version("stored record", RECORD_VERSION)?;
+        reader.version("a versioned record's flags", 0)?;
+        Self::read(reader)
+    }
+
+    /// Returns what decides a merge, or `None` if the stored record is not versioned.
+    pub fn rank(record: &[u8]) -> Option<(u64, Version)> {
+        let head = Self::read_head(&mut Reader::new(Record::set_bytes(record)?)).ok()?.0;
+        Some((head.incarnation, head.version))
     }
 }
 

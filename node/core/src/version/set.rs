@@ -12,9 +12,12 @@
 //! - The key's Paxos state, of which a merge keeps the newer ([`super::register`]).
 //! - A timeline for expiry, which merges by maximum (`timeline.rs`).
 //! - A mark for [large collections](crate::collection), which merges by OR.
+//! - A [`Form`]. What a leader writes is not merged entry by entry, but replaces what ranks lower.
 //!
 //! Invariant: the context covers the dot of every sibling and every increment. The constructors
 //! ensure this, and the decoder rejects bytes that violate it.
+
+use bytes::Bytes;
 
 use super::counter::{IncrementRun, Increments, Target};
 use super::dot::{Actor, Dot};
@@ -28,6 +31,20 @@ use crate::invariants;
 /// The Paxos state of a key.
 pub type Register = register::Register<SiblingSet>;
 
+/// A journal ends with its position, in an encoding that sorts like it.
+pub(super) const POSITION_BYTES: usize = 32;
+
+/// What a set stands for. Within an incarnation, a later form replaces an earlier one.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+pub enum Form {
+    #[default]
+    Merging,
+    /// See [`super::versioned`].
+    Versioned,
+    /// See [`super::batch`].
+    Journal,
+}
+
 /// A causal context, and the siblings in it that have not been superseded.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct SiblingSet {
@@ -39,6 +56,7 @@ pub struct SiblingSet {
     /// An empty timeline is always stored as `None`.
     timeline: Option<Box<Timeline>>,
     is_large: bool,
+    form: Form,
 }
 
 // A request moves sets dozens of times. Above this size, each move would be a call of `memcpy`.
@@ -54,6 +72,7 @@ impl SiblingSet {
             register: None,
             timeline: None,
             is_large: false,
+            form: Form::Merging,
         }
     }
 
@@ -86,6 +105,20 @@ impl SiblingSet {
     /// Returns the epoch of the bucket's last clear before these writes, or 0 if there was none.
     pub fn incarnation(&self) -> u64 {
         self.incarnation
+    }
+
+    pub fn form(&self) -> Form {
+        self.form
+    }
+
+    #[must_use]
+    pub(super) fn in_form(self, form: Form) -> Self {
+        Self { form, ..self }
+    }
+
+    /// Returns the encoded batches, if this is a journal.
+    pub(super) fn journal(&self) -> Option<&Bytes> {
+        self.siblings().values().next().filter(|_| self.form() == Form::Journal)?.payload.value()
     }
 
     /// Whether the key is stored and sent as [changes](crate::collection).
@@ -246,15 +279,12 @@ impl SiblingSet {
         reversed.join(self);
         assert_eq!(merged, reversed, "a merge depends on its order");
         assert!(!reversed.join(other), "a merge is not idempotent: {self:?} {other:?}");
-        for part in [self, other].into_iter().filter(|part| part.incarnation == merged.incarnation)
-        {
+        let is_merged = |part: &&Self| part.rank() == merged.rank();
+        for part in [self, other].into_iter().filter(is_merged) {
             assert!(merged.context.includes(&part.context), "a merge forgets writes of {part:?}");
             let is_kept = |dot| merged.siblings.contains_key(dot);
-            let is_replaced = |dot| {
-                [self, other]
-                    .iter()
-                    .any(|one| one.incarnation == merged.incarnation && one.is_superseded(dot))
-            };
+            let is_replaced =
+                |dot| [self, other].into_iter().filter(is_merged).any(|one| one.is_superseded(dot));
             assert!(
                 part.siblings.keys().all(|dot| is_kept(dot) != is_replaced(dot)),
                 "a merge loses or revives a sibling: {self:?} {other:?}"
@@ -266,9 +296,16 @@ impl SiblingSet {
         assert!(valid.is_some(), "a merge leaves a dot outside its context: {self:?} {other:?}");
     }
 
+    /// A set replaces one of a lower rank.
+    fn rank(&self) -> (u64, Form, Option<&Dot>, Option<&[u8; POSITION_BYTES]>) {
+        let version = (self.form == Form::Versioned).then(|| self.siblings.keys().next()).flatten();
+        let position = self.journal().and_then(|batches| batches.last_chunk());
+        (self.incarnation, self.form, version, position)
+    }
+
     fn join(&mut self, other: &Self) -> bool {
-        if self.incarnation != other.incarnation {
-            let newer = other.incarnation > self.incarnation;
+        if self.incarnation != other.incarnation || self.form.max(other.form) != Form::Merging {
+            let newer = other.rank() > self.rank();
             if newer {
                 self.clone_from(other);
             }

@@ -52,7 +52,7 @@ impl SiblingSet {
         }
         let set = set.and_then(|set| set.with_increments(increments));
         let set = set.expect("the dots are those of a set").with_timeline(self.timeline().clone());
-        Shape(set.in_incarnation(self.incarnation()))
+        Shape(set.in_incarnation(self.incarnation()).in_form(self.form()))
     }
 }
 
@@ -146,6 +146,7 @@ impl Shape {
         }
         SiblingSet::from_parts(self.0.context().clone(), siblings)?
             .in_incarnation(self.0.incarnation())
+            .in_form(self.0.form())
             .with_timeline(self.0.timeline().clone())
             .with_increments(increments)
     }

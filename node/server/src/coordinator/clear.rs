@@ -72,13 +72,7 @@ pub async fn step<E>(
         async || from.is_none() && coordinator.fence(name, 0, short_deadline()).await.is_some();
     let record = async |keys, deadline| {
         check_timely().map_err(RequestError::from)?;
-        let epoch = record_clear(deadline).await.map_err(ClearError::Document)?;
-        let unconfirmed = confirm(coordinator, name, epoch, deadline).await;
-        Ok(ClearProgress {
-            keys,
-            next: None,
-            unconfirmed: unconfirmed.ok_or(ClearError::Unconfirmed)?,
-        })
+        by_document(coordinator, record_clear, bucket, keys, deadline).await
     };
     let mut counted = 0;
     if from.is_none() {
@@ -121,6 +115,19 @@ pub async fn step<E>(
         }
         list_deadline = Instant::now() + timeout;
     }
+}
+
+/// Clears a bucket that has this many `keys` through the cluster document.
+pub async fn by_document<E>(
+    coordinator: &dyn Coordinator,
+    record_clear: impl AsyncFnOnce(Instant) -> Result<u64, E>,
+    bucket: &BucketName,
+    keys: u64,
+    deadline: Instant,
+) -> Result<ClearProgress, ClearError<E>> {
+    let epoch = record_clear(deadline).await.map_err(ClearError::Document)?;
+    let unconfirmed = confirm(coordinator, bucket.as_bytes(), epoch, deadline).await;
+    Ok(ClearProgress { keys, next: None, unconfirmed: unconfirmed.ok_or(ClearError::Unconfirmed)? })
 }
 
 /// Waits until enough members have the clear of `epoch`, and returns the others.

@@ -328,6 +328,6 @@ fn progress_fraction(subtree: Subtree, position: &ListPosition) -> f64 {
 fn conflict_mode(document: &Document, bucket: &[u8]) -> ConflictMode {
     match document.settings(bucket).mode {
         Mode::Siblings => ConflictMode::Siblings,
-        Mode::LastWriteWins | Mode::Redis => ConflictMode::LastWriteWins,
+        Mode::LastWriteWins | Mode::Redis | Mode::Serial => ConflictMode::LastWriteWins,
     }
 }

@@ -13,7 +13,9 @@ pub mod wire;
 use std::rc::Rc;
 
 use bytes::Bytes;
+use kvasir_core::quorum::ConsistencyLevel;
 use kvasir_core::redis::{KeyCommand, KeyOp};
+use kvasir_core::version::SiblingSet;
 use kvasir_storage::TableKey;
 use tokio::time::Instant;
 
@@ -35,6 +37,7 @@ pub(super) async fn get(worker: &Worker, get: GetRequest) -> Result<GetOutcome, 
 
 async fn plan_get(worker: &Worker, get: &GetRequest) -> Result<GetOutcome, RequestError> {
     let plan = Rc::new(worker.plan(&get.bucket, &get.key)?);
+    plan.check_leaderless()?;
     match coordinate_get(worker, &plan, get).await {
         // This node has left the cluster, or the bucket was cleared.
         Err(RequestError::Moved { .. }) => Box::pin(reroute_get(worker, get)).await,
@@ -97,6 +100,7 @@ pub(super) async fn run(
     mut plan: Rc<Plan>,
     request: &KeyRequest,
 ) -> Result<KeyOutcome, RequestError> {
+    plan.check_leaderless()?;
     let delay = worker.replica.write_delay();
     if !delay.is_zero() && request.is_write() {
         // Cap the throttling delay, so that it does not make the write miss its deadline.
@@ -154,6 +158,18 @@ async fn coordinate(
 }
 
 impl Worker {
+    /// Returns the merge of a key's records on a majority of its owners.
+    pub async fn read_majority(
+        &self,
+        bucket: &[u8],
+        key: &[u8],
+        deadline: Instant,
+    ) -> Result<SiblingSet, RequestError> {
+        let plan = Rc::new(self.plan(bucket, key)?);
+        let options = plan.read_options(Some(ConsistencyLevel::Quorum), Some(false), deadline);
+        Ok(read(self, &plan, &options).await?.state.set)
+    }
+
     /// Runs a Paxos round without commands, which decides any uncommitted proposal and deletes
     /// expired data. A failure is only logged.
     pub async fn empty_round(&self, key: &TableKey, deadline: Instant) {
@@ -174,6 +190,7 @@ impl Worker {
     ) -> Result<KeyOutcome, RequestError> {
         let (bucket, key) = request.bucket_and_key();
         let mut plan = self.plan(bucket, key)?;
+        plan.check_leaderless()?;
         let sloppy = request.sloppy().unwrap_or(plan.settings.sloppy);
         plan.as_fallback =
             as_fallback && sloppy && !plan.view.left && plan.owner(plan.view.me).is_none();

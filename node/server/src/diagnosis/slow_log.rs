@@ -50,12 +50,24 @@ pub struct SlowEntry {
 impl SlowEntry {
     pub fn time_spent(&self) -> TimeSpent {
         let Waits { queue_us, lease_us, disk_us, peer_us, slowest_peer, .. } = self.waits;
-        let waits = [queue_us, lease_us, disk_us, peer_us].map(u128::from);
+        let Waits { leader_us, load_us, commit_us, .. } = self.waits;
+        let waits =
+            [queue_us, lease_us, disk_us, peer_us, leader_us, load_us, commit_us].map(u128::from);
         let ms = |us: u128| us as f64 / 1_000.0;
-        let [queue_ms, lease_ms, disk_ms, peer_ms] = waits.map(ms);
+        let [queue_ms, lease_ms, disk_ms, peer_ms, leader_ms, load_ms, commit_ms] = waits.map(ms);
         let other_ms = ms(self.duration.as_micros().saturating_sub(waits.iter().sum()));
         let peer = slowest_peer.map(|(_, node)| node);
-        TimeSpent { queue_ms, lease_ms, disk_ms, peer_ms, other_ms, peer }
+        TimeSpent {
+            queue_ms,
+            lease_ms,
+            disk_ms,
+            peer_ms,
+            leader_ms,
+            load_ms,
+            commit_ms,
+            other_ms,
+            peer,
+        }
     }
 }
 

@@ -22,6 +22,12 @@ pub enum Cause {
     Peer(NodeId),
     /// Other nodes, of which the slowest is not known.
     Peers,
+    /// A shard had no leader, or its leader did not answer.
+    Leader,
+    /// The leader read a key from its owners.
+    Load,
+    /// The leader waited for a majority of its journal.
+    Commit,
 }
 
 impl Cause {
@@ -37,6 +43,9 @@ pub struct Waits {
     pub lease_us: u32,
     pub disk_us: u32,
     pub peer_us: u32,
+    pub leader_us: u32,
+    pub load_us: u32,
+    pub commit_us: u32,
     /// The longest single wait for a peer.
     pub slowest_peer: Option<(u32, NodeId)>,
     /// The time up to here is accounted for.
@@ -48,8 +57,17 @@ thread_local! {
 }
 
 impl Waits {
-    const NONE: Self =
-        Self { queue_us: 0, lease_us: 0, disk_us: 0, peer_us: 0, slowest_peer: None, until: None };
+    const NONE: Self = Self {
+        queue_us: 0,
+        lease_us: 0,
+        disk_us: 0,
+        peer_us: 0,
+        leader_us: 0,
+        load_us: 0,
+        commit_us: 0,
+        slowest_peer: None,
+        until: None,
+    };
 
     /// Returns the part of an interval that is not yet accounted for.
     fn claim(&mut self, since: Instant, now: Instant) -> u32 {
@@ -64,6 +82,9 @@ impl Waits {
             Cause::Lease => &mut self.lease_us,
             Cause::Disk => &mut self.disk_us,
             Cause::Peers => &mut self.peer_us,
+            Cause::Leader => &mut self.leader_us,
+            Cause::Load => &mut self.load_us,
+            Cause::Commit => &mut self.commit_us,
             Cause::Peer(node) => {
                 self.slowest_peer = self.slowest_peer.max(Some((us, node)));
                 &mut self.peer_us
@@ -94,6 +115,19 @@ pub fn record(cause: Cause, since: Instant) {
     CURRENT.with_borrow_mut(|waits| {
         let us = waits.claim(since, Instant::now());
         waits.add(cause, us);
+    });
+}
+
+/// Records a wait that ends now, of which some `parts` have other causes than the `rest`.
+pub fn record_parts<const N: usize>(parts: [(Cause, Duration); N], rest: Cause, since: Instant) {
+    CURRENT.with_borrow_mut(|waits| {
+        let mut left = waits.claim(since, Instant::now());
+        for (cause, duration) in parts {
+            let us = micros(duration).min(left);
+            waits.add(cause, us);
+            left -= us;
+        }
+        waits.add(rest, left);
     });
 }
 

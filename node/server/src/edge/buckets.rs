@@ -8,6 +8,7 @@ use kvasir_admin_api::{BucketList, BucketResponse};
 use kvasir_core::ring::{
     AtomicMode, BucketError, BucketName, Mode, RestoreLock, RestoreRefused, SettingsChange,
 };
+use kvasir_core::usage::UsageQuery;
 use tokio::time::{Instant, timeout_at};
 
 use crate::coordinator::clear::{self, ClearError, ClearProgress};
@@ -26,6 +27,11 @@ pub trait Buckets {
     fn is_redis(&self, bucket: &[u8]) -> bool {
         let response = BucketName::new(bucket).and_then(|name| self.settings(name).ok());
         response.is_some_and(|response| response.settings.mode == Mode::Redis)
+    }
+
+    /// Returns a bit for each Redis database that is declared, and one for each in mode `serial`.
+    fn databases(&self) -> (u16, u16) {
+        (0, 0)
     }
 
     /// Returns this node's view of a bucket's settings, or [`SettingsError::NotFormed`].
@@ -59,6 +65,11 @@ pub trait Buckets {
 
     /// Records a clear of the bucket in the cluster document, and returns that document's epoch.
     fn clear(&self, bucket: BucketName) -> LocalBoxFuture<'_, Result<u64, SettingsError>>;
+
+    /// Returns whether the leader of the databases in mode `serial` has answered a request.
+    fn confirm_leader(&self) -> LocalBoxFuture<'_, bool> {
+        Box::pin(async { false })
+    }
 
     /// Checks that no restore lock closes the bucket to a request that claims to hold `lock_id`.
     ///
@@ -150,5 +161,16 @@ pub async fn clear_step(
         let recorded = timeout_at(deadline, buckets.clear(bucket.clone())).await;
         recorded.unwrap_or(Err(SettingsError::NoMajority { may_be_chosen: true }))
     };
-    clear::step(coordinator, record, bucket, from, limits).await
+    if !buckets.settings(bucket.clone()).is_ok_and(|found| found.settings.mode == Mode::Serial) {
+        return clear::step(coordinator, record, bucket, from, limits).await;
+    }
+    let ((timeout, check_timely), query) = (limits, UsageQuery::Buckets(vec![bucket.clone()]));
+    let counts = coordinator.usage(query, Instant::now() + timeout / 4).await?;
+    let keys = counts.buckets.get(bucket).map_or(0, |usage| usage.keys);
+    check_timely().map_err(RequestError::from)?;
+    let cleared = clear::by_document(coordinator, record, bucket, keys, Instant::now() + timeout);
+    // Until a leader with the new document has committed, it could still inherit later writes from
+    // one without it. They would be acknowledged, and cleared.
+    let progress = cleared.await?;
+    buckets.confirm_leader().await.then_some(progress).ok_or(ClearError::Unconfirmed)
 }

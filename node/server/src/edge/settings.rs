@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::LocalBoxFuture;
 use kvasir_admin_api::{BucketList, BucketResponse};
+use kvasir_commands::RequestBuilder;
 use kvasir_core::ring::{BucketName, Mode, RestoreLock, SettingsChange};
 use tokio::time::Instant;
 
@@ -14,12 +15,14 @@ use crate::cluster::ProposeError;
 use crate::cluster::{BucketChange, ChangeError, ControlHandle, initial_mode};
 use crate::coordinator::{ModeEffect, RequestError, Worker};
 use crate::replica::{FormedCluster, SharedView};
+use crate::shard::ShardHandle;
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 pub struct ClusterBuckets {
     pub views: Arc<SharedView>,
     pub control: ControlHandle,
+    pub shard: ShardHandle,
     /// Used to list the keys of a bucket before its mode changes.
     pub coordinator: Rc<Worker>,
 }
@@ -73,6 +76,12 @@ impl ClusterBuckets {
 }
 
 impl Buckets for ClusterBuckets {
+    fn databases(&self) -> (u16, u16) {
+        let bits =
+            |formed: &Arc<FormedCluster>| (formed.declared_databases, formed.serial_databases);
+        self.views.peek(|view| view.formed.as_ref().map(bits).unwrap_or_default())
+    }
+
     fn settings(&self, bucket: BucketName) -> Result<BucketResponse, SettingsError> {
         Ok(BucketResponse::from_document(self.formed()?.ring.document(), bucket))
     }
@@ -125,6 +134,12 @@ impl Buckets for ClusterBuckets {
                 .await
                 .map(|document| document.epoch)
                 .map_err(to_settings_error)
+        })
+    }
+
+    fn confirm_leader(&self) -> LocalBoxFuture<'_, bool> {
+        Box::pin(async {
+            self.shard.run(RequestBuilder::new(false).finish(), false).await.result.is_ok()
         })
     }
 

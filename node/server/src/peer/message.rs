@@ -16,7 +16,7 @@ use kvasir_core::list::ListPosition;
 use kvasir_core::list::name::NAME_MAX_BYTES;
 use kvasir_core::merkle::{BITS_MAX, Known, Subtree};
 
-use kvasir_core::ring::{Durability, LevelSupport, Partition};
+use kvasir_core::ring::{DocumentHash, Durability, LevelSupport, Partition};
 use kvasir_core::usage::{UsageQuery, UsageReport};
 use kvasir_core::version::{Dot, Outranked, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -117,6 +117,29 @@ pub enum Request {
     Time,
     /// One-way: the sender refuses these members. Only for nodes that support level 10.
     TooOld(Vec<NodeId>),
+    /// One-way: messages between the members of a shard. Since level 10, like the next three.
+    Shard {
+        /// That of the sender's cluster document.
+        epoch: u64,
+        messages: Vec<kvasir_shard::Message>,
+    },
+    /// One-way: a heartbeat of a shard's leader.
+    Heartbeat(kvasir_shard::Message),
+    /// Reply after a while. The caller waits for its connection to close.
+    Hold,
+    /// Merge and sync the records of a shard's leader.
+    Store(StoreFrame),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreFrame {
+    /// The cluster document that the owner must have.
+    pub epoch: u64,
+    pub document: DocumentHash,
+    /// The reclaim generation from before the leader was last confirmed.
+    pub generation: u64,
+    /// Each an encoded table key with its record.
+    pub records: Vec<(Bytes, Bytes)>,
 }
 
 /// What a clear must know about one node's blocking pops in a bucket.
@@ -253,6 +276,12 @@ pub enum Reply {
     },
     PopReport(PopReport),
     Time(Reading),
+    /// The reply to [`Request::Store`].
+    Stored {
+        /// The ascending positions of the records that were not stored.
+        refused: Vec<usize>,
+        is_full: bool,
+    },
 }
 
 impl From<Result<Option<Outranked>, Refusal>> for WriteAck {
@@ -287,6 +316,8 @@ impl Request {
             | Self::FeatureLevel
             | Self::Time
             | Self::TooOld(_)
+            | Self::Heartbeat(_)
+            | Self::Hold
             | Self::MoveReport => Class::Control,
             // Sent by the control thread, which has only control connections.
             Self::Usage { selection: UsageQuery::Node, .. } | Self::Inspect(_) => Class::Control,
@@ -315,6 +346,8 @@ impl Request {
             | Self::MoveReport => None,
             // It is cheap, and a clear would take a refusal for silence and not wait for the pops.
             Self::PopReport { .. } => None,
+            // The members of a shard bound these themselves, and every write waits for them.
+            Self::Shard { .. } | Self::Heartbeat(_) | Self::Hold | Self::Store(_) => None,
             _ => Some(WorkKind::Replica),
         }
     }
@@ -366,6 +399,10 @@ impl Request {
             Self::Recover(_) => "recover",
             Self::PopReport { .. } => "pop_report",
             Self::Sum(_) => "sum",
+            Self::Shard { .. } => "shard",
+            Self::Heartbeat(_) => "heartbeat",
+            Self::Hold => "hold",
+            Self::Store(_) => "store",
             _ => "retired",
         }
     }

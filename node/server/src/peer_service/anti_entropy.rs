@@ -105,9 +105,9 @@ impl PeerService {
 }
 
 fn checked_key(ring: &Ring, partition: Partition, record: &KeyRecord) -> Result<TableKey, Refusal> {
-    let bounded = |bytes: &Bytes, max| (1..=max).contains(&bytes.len());
-    if !bounded(&record.bucket, BUCKET_MAX_BYTES) || !bounded(&record.key, KEY_MAX_BYTES) {
-        return Err(malformed("a bucket or key is empty or too long"));
+    // Journals are in the bucket with the empty name.
+    if record.bucket.len() > BUCKET_MAX_BYTES || !(1..=KEY_MAX_BYTES).contains(&record.key.len()) {
+        return Err(malformed("a key is empty, or a bucket or key is too long"));
     }
     let (hash, actual) = ring.locate(&record.bucket, &record.key);
     match actual == partition {

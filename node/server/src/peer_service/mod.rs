@@ -31,11 +31,13 @@ use crate::coordinator::{Worker, WorkerState};
 use crate::edge::http::stats::HttpStats;
 use crate::peer::{
     BatchItem, Delta, Hello, Inspection, Operation, PeerHandler, Refusal, Replies, Reply, Request,
-    RequestHead, Route, Scan, ScriptRequest,
+    RequestHead, Route, Scan, ScriptRequest, StoreFrame,
 };
 use crate::planted::{Bug, is_planted};
 use crate::pubsub::Hub;
 use crate::replica::{ClusterView, EntryGuard, MoveTracker, ReclaimOwner, ReplicaRole, moving};
+use crate::shard::signs_of_life::HOLD;
+use crate::shard::{ShardHandle, owners};
 
 /// How long a request waits for this node to receive the sender's newer cluster document.
 const DOCUMENT_WAIT: Duration = Duration::from_millis(500);
@@ -49,6 +51,7 @@ pub struct PeerService {
     pub control: ControlHandle,
     pub reclaim_owner: Arc<ReclaimOwner>,
     pub pubsub: Arc<Hub>,
+    pub shard: ShardHandle,
     /// This node's progress on partition moves.
     pub moving: Arc<MoveTracker>,
     /// Client latencies, which throttle partition transfers.
@@ -134,6 +137,17 @@ impl PeerService {
             Request::PopReport { bucket } => Ok(Reply::PopReport(self.worker.pop_report(&bucket))),
             Request::Script(request) => self.script(from, request),
             Request::PubSub(request) => Ok(Reply::PubSub(self.pubsub.serve(from, request).await)),
+            Request::Shard { epoch, messages } => {
+                self.fetch_document(from, epoch);
+                self.shard.deliver(from, messages);
+                Ok(Reply::Applied)
+            }
+            Request::Heartbeat(message) => {
+                self.shard.deliver(from, vec![message]);
+                Ok(Reply::Applied)
+            }
+            Request::Hold => tokio::time::sleep(HOLD).map(|()| Ok(Reply::Applied)).await,
+            Request::Store(frame) => self.store(from, frame).await,
             Request::Changed(keys) => {
                 self.worker.watches.wake(&keys);
                 Ok(Reply::Applied)
@@ -152,6 +166,21 @@ impl PeerService {
             other => Err(Refusal::Malformed(format!("{} is not a single request", other.name()))),
         };
         result.unwrap_or_else(Reply::Refused)
+    }
+
+    /// Fetches the document of `epoch` from a peer, unless this node has it.
+    fn fetch_document(&self, from: NodeId, epoch: u64) {
+        if self.worker.views.peek(|view| view.epoch()) < epoch {
+            self.control.pull(from, epoch);
+        }
+    }
+
+    async fn store(&self, from: NodeId, frame: StoreFrame) -> Result<Reply, Refusal> {
+        let WorkerState { views, replica, .. } = &**self.worker;
+        self.fetch_document(from, frame.epoch);
+        views.wait_for_epoch(frame.epoch, Instant::now() + DOCUMENT_WAIT).await;
+        self.check_member(from)?;
+        owners::serve(replica, views, frame).await
     }
 
     /// Serves a request for one key as a batch of one.
@@ -200,9 +229,7 @@ impl PeerService {
         selection: &UsageQuery,
     ) -> Result<Reply, Refusal> {
         let WorkerState { views, replica, hint_store, .. } = &**self.worker;
-        if views.load().epoch() < epoch {
-            self.control.pull(from, epoch);
-        }
+        self.fetch_document(from, epoch);
         match views.wait_for_epoch(epoch, Instant::now() + DOCUMENT_WAIT).await {
             true => Ok(Reply::Usage(Box::new(replica.usage_report(
                 &views.load(),

@@ -139,6 +139,7 @@ pub(super) fn node(number: u8, document: Document, net: &MemoryNet) -> PeerServi
         )),
         control: ControlHandle::new().0,
         reclaim_owner: Arc::new(ReclaimOwner::new(replica, 1)),
+        shard: ShardHandle::new(Default::default()),
         moving: Arc::new(MoveTracker::new(1 << 20, None)),
         http: Arc::new(HttpStats::default()),
         rate_limiter: Arc::new(Mutex::new(ByteRateLimiter::new(1 << 20))),

@@ -94,6 +94,6 @@ async fn next_version(
         Edit::Plain(Change::Put(value)) => {
             store.compute(move || CachedKey::decode(&value).map(Arc::new)).await.ok()?
         }
-        Edit::Plain(_) | Edit::Splice(_) => None,
+        Edit::Plain(_) | Edit::Splice(_) | Edit::AppendPlain(_) => None,
     }
 }

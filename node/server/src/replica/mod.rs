@@ -38,6 +38,7 @@ pub mod transfer;
 pub mod unhinted;
 mod usage;
 mod usage_report;
+mod versioned;
 pub mod view;
 mod watches;
 mod write_intent;

@@ -140,7 +140,9 @@ impl UsageTracker {
             let chunk = store.scan(&snapshot, &from, end.as_ref(), CHUNK.0, CHUNK.1).await?;
             let next = self.with_cell(partition, |cell| {
                 cell.recounting.then_some(())?;
-                for (key, record) in &chunk.entries {
+                for (key, record) in
+                    chunk.entries.iter().filter(|(key, _)| !key.bucket().is_empty())
+                {
                     cell.counters.add(
                         key.bucket(),
                         RecordSummary::from_record(record),
@@ -159,6 +161,10 @@ impl UsageTracker {
     }
 
     pub(super) fn changed(&self, key: &TableKey, old: Option<&[u8]>, new: Option<&[u8]>) {
+        // The bucket with the empty name holds no user's data.
+        if key.bucket().is_empty() {
+            return;
+        }
         self.largest.changed(key, old, new);
         let describe = |record| {
             (

@@ -28,7 +28,7 @@ use kvasir_core::reclaim::MemberReport;
 use kvasir_core::ring::moves::{
     self, Admission, Holder, LocalReplica, ReplicaCondition, SlotStage,
 };
-use kvasir_core::ring::{Partition, Ring, SealedDocument};
+use kvasir_core::ring::{BucketSettings, DATABASES, Mode, Partition, Ring, SealedDocument};
 use kvasir_core::version::{Record, TokenKey};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -68,6 +68,9 @@ pub struct FormedCluster {
     pub token_key: TokenKey,
     /// The key of the digests by which reads compare replicas.
     pub tree_key: TreeKey,
+    /// A bit for each Redis database that is declared, and for each that has the mode `serial`.
+    pub declared_databases: u16,
+    pub serial_databases: u16,
     /// Number of live [`EntryGuard`]s under this document.
     guards: AtomicU64,
 }
@@ -76,7 +79,14 @@ impl FormedCluster {
     pub fn new(document: SealedDocument) -> Self {
         let token_key = TokenKey::new(document.token_secret.0);
         let tree_key = TreeKey::new(&document.token_secret.0);
-        Self { ring: Ring::new(document), token_key, tree_key, guards: AtomicU64::new(0) }
+        let databases = |counts: fn(&BucketSettings) -> bool| {
+            let declared = |name: &&str| document.buckets.get(name.as_bytes()).is_some_and(counts);
+            DATABASES.iter().rev().fold(0, |bits, name| bits << 1 | u16::from(declared(name)))
+        };
+        let declared_databases = databases(|_| true);
+        let serial_databases = databases(|settings| settings.mode == Mode::Serial);
+        let (ring, guards) = (Ring::new(document), AtomicU64::new(0));
+        Self { ring, token_key, tree_key, declared_databases, serial_databases, guards }
     }
 
     /// Returns the digest by which reads compare an encoded sibling set, or `None` if it is empty.
@@ -178,6 +188,10 @@ impl ClusterView {
             && (&self.not_serving_reason, self.left) == (&other.not_serving_reason, other.left)
             && (self.is_cut_off, self.lacks_time) == (other.is_cut_off, other.lacks_time)
             && members(self).eq(members(other))
+    }
+
+    pub fn serial_databases(&self) -> u16 {
+        self.formed.as_ref().map_or(0, |formed| formed.serial_databases)
     }
 
     pub fn epoch(&self) -> u64 {

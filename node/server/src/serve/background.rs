@@ -6,13 +6,19 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kvasir_journal::effects::SenderId;
+use kvasir_shard::Limits;
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::Instant;
 
 use crate::background::{
     AntiEntropy, HintedHandoff, PartitionStreamer, ReclaimTask, TreeScrub, notify, purge, recount,
 };
 use crate::coordinator;
+use crate::peer::Peers;
 use crate::pubsub::Broker;
+use crate::shard::driver::ShardTask;
+use crate::shard::signs_of_life::send_heartbeats;
 use crate::shared::NodeContext;
 use crate::small_files::SmallFiles;
 use crate::world::World;
@@ -51,16 +57,59 @@ async fn end_watches(shared: Arc<NodeContext>) {
     shared.watches.close();
 }
 
+pub(super) fn start_heartbeats(shared: &NodeContext, peers: Rc<Peers>) {
+    spawn_local(send_heartbeats(shared.shard.clone(), shared.views.clone(), peers));
+}
+
+/// Waits for the Redis clients of all workers, since their replies may arrive at any of them.
+pub(super) async fn finish_serial_requests(shared: &NodeContext, deadline: Instant) {
+    while shared.views.load().serial_databases() != 0
+        && shared.redis_stats.connections.load(Ordering::Relaxed) > 0
+        && Instant::now() < deadline
+    {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+fn start_shard(
+    shared: &NodeContext,
+    world: &World,
+    coordinator: &coordinator::Worker,
+) -> Option<JoinHandle<()>> {
+    let (config, identity) = (&shared.config, shared.identity);
+    let task = ShardTask {
+        inbox: shared.shard.take_inbox()?,
+        handle: shared.shard.clone(),
+        worker: coordinator.clone(),
+        files: SmallFiles::new(
+            world.disk.clone(),
+            world.maintenance.clone(),
+            &config.node.data_dir,
+        ),
+        sender: SenderId {
+            node: identity.node,
+            life: identity.boot,
+            nonce: shared.me.hello().boot_nonce,
+        },
+        limits: Limits {
+            cache_bytes: config.redis.collection_cache_bytes(),
+            value_max_bytes: config.redis_value_max_bytes().bytes(),
+        },
+        drain: shared.drain.clone(),
+    };
+    Some(spawn_local(task.run()))
+}
+
 /// Starts the tasks on the first worker that calls this. Later calls start nothing.
 pub(super) fn start(
     shared: &Arc<NodeContext>,
     world: &World,
     coordinator: &coordinator::Worker,
-) -> Vec<tokio::task::JoinHandle<()>> {
+) -> Vec<JoinHandle<()>> {
     if shared.background_started.swap(true, Ordering::Relaxed) {
         return Vec::new();
     }
-    let mut tasks = vec![tokio::task::spawn_local(transfer_task(shared, world, coordinator).run())];
+    let mut tasks = vec![spawn_local(transfer_task(shared, world, coordinator).run())];
     let handoff_task = HintedHandoff {
         replica: coordinator.replica.clone(),
         hint_store: coordinator.hint_store.clone(),
@@ -70,7 +119,7 @@ pub(super) fn start(
         hints_max_age: shared.config.handoff.hints_max_age.0,
         bytes_per_s: shared.config.handoff.rate.bytes(),
     };
-    tasks.push(tokio::task::spawn_local(handoff_task.run()));
+    tasks.push(spawn_local(handoff_task.run()));
     if coordinator.replica.merkle().is_enabled() {
         let (requests, peers) =
             (shared.http_stats.requests.clone(), shared.peer_requests_served.clone());
@@ -91,8 +140,8 @@ pub(super) fn start(
             pace: shared.pace.clone(),
             requests_served: served,
         };
-        tasks.push(tokio::task::spawn_local(scrub.run()));
-        tasks.push(tokio::task::spawn_local(anti_entropy.run()));
+        tasks.push(spawn_local(scrub.run()));
+        tasks.push(spawn_local(anti_entropy.run()));
     }
     let (config, worker) = (&shared.config.reclaim, coordinator.clone());
     let reclaim = ReclaimTask {
@@ -112,13 +161,13 @@ pub(super) fn start(
         pause: config.pause.0,
         rate: config.rate.0,
     };
-    tasks.push(tokio::task::spawn_local(reclaim.run()));
+    tasks.push(spawn_local(reclaim.run()));
     let (watches, views) = (shared.watches.clone(), shared.views.clone());
-    tasks.push(tokio::task::spawn_local(notify::run(watches, views, coordinator.peers.clone())));
-    tasks.push(tokio::task::spawn_local(broker(shared, coordinator).check_peers()));
-    tasks.push(tokio::task::spawn_local(end_watches(shared.clone())));
-    tasks.push(tokio::task::spawn_local(purge::run(shared.replica.clone())));
-    tasks
-        .push(tokio::task::spawn_local(recount::run(shared.replica.clone(), shared.views.clone())));
+    tasks.push(spawn_local(notify::run(watches, views, coordinator.peers.clone())));
+    tasks.push(spawn_local(broker(shared, coordinator).check_peers()));
+    tasks.push(spawn_local(end_watches(shared.clone())));
+    tasks.push(spawn_local(purge::run(shared.replica.clone())));
+    tasks.push(spawn_local(recount::run(shared.replica.clone(), shared.views.clone())));
+    tasks.extend(start_shard(shared, world, coordinator));
     tasks
 }

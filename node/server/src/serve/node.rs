@@ -58,6 +58,7 @@ use crate::replica::{
     Acceptor, ClusterView, HintStore, MerkleIndex, MoveTracker, Observers, ReclaimOwner, Replica,
     SharedView, UsageTracker, Watches,
 };
+use crate::shard::{self, ShardHandle};
 use crate::shared::NodeContext;
 use crate::small_files::SmallFiles;
 use crate::tls;
@@ -97,21 +98,21 @@ pub fn open(
     let (finding, generation) = (identity::load_stale_marker(&files)?, generations::load(&files)?);
     let (tenures, handovers) = (identity::load_tenures(&files)?, identity::load_handovers(&files)?);
     let (dots, nonce) = (dot_allocator(rng.next_u64(), identity.node), rng.next_u64());
-    let (control, inbox) = ControlHandle::new();
+    let ((control, inbox), pressure) = (ControlHandle::new(), Arc::<PressureStats>::default());
     let repairs = Arc::new(AntiEntropyState::new(repair.interval.as_millis(), merkle.clone()));
     let replica = Replica::new((store, merkle), dots, world.clock.clone()).with_usage(usage);
     let replica = Arc::new(configure_replica(replica, &config, volume));
     replica.generation().restore(generation);
     replica.clock().raise_fences(time::load_fences(&files).map_err(IdentityError::from)?);
-    let fallbacks = ByteCap { max_bytes: config.handoff.standins_max_bytes.0 };
-    let hints = ByteCap { max_bytes: config.handoff.hints_max_bytes.0 };
+    let caps = [config.handoff.standins_max_bytes, config.handoff.hints_max_bytes];
+    let [fallbacks, hints] = caps.map(|size| ByteCap { max_bytes: size.0 });
     let requests = Arc::new(RequestStats::new(SlowLog::new(config.slow_log.clone())));
     let redis_stats = Arc::new(RedisStats::new(requests.clone()));
     let hub = Hub::new(identity.boot, nonce, bounds::pubsub(&config), redis_stats.pubsub.clone());
-    let pressure = Arc::<PressureStats>::default();
     let shared = NodeContext {
         watches,
         pubsub: Arc::new(hub),
+        shard: ShardHandle::new(shard::load_promise(&files).map_err(IdentityError::from)?),
         coordination: Arc::default(),
         serial: open_serial_state(&config, (&replica, &files), pressure.clone(), nonce)?,
         identity,
@@ -207,7 +208,8 @@ fn move_tracker(config: &Config, files: &SmallFiles) -> Arc<MoveTracker> {
     Arc::new(MoveTracker::new(config.moves.rate.0, cursors.as_deref()))
 }
 
-/// Builds the control thread's state, on that thread. Fails on inconsistent gossip settings.
+/// Builds the control thread's state, inside that thread's `LocalSet`. Fails on inconsistent gossip
+/// settings.
 pub fn control(
     shared: &Arc<NodeContext>,
     world: &World,
@@ -263,6 +265,7 @@ pub fn control(
         rng: RefCell::new(SmallRng::seed_from_u64(world.seed ^ 0xc0)),
         started: Instant::now(),
     };
+    background::start_heartbeats(shared, control.peers.clone());
     Ok((Rc::new(control), parts.inbox))
 }
 
@@ -397,11 +400,7 @@ impl Worker {
         let listener = PeerListener::new(net, me, handler, limits, stats, pressure.clone());
         let accepting = listener.clone();
         let peers_task = tokio::task::spawn_local(async move { accepting.run(peer).await });
-        let settings = Rc::new(ClusterBuckets {
-            views: shared.views.clone(),
-            control: shared.control.clone(),
-            coordinator: coordinator.clone(),
-        });
+        let settings = Rc::new(cluster_buckets(&shared, &coordinator));
         let (limits, stats) = (bounds::http(&config), shared.http_stats.clone());
         let replica = shared.replica.clone();
         let wall_ms = Rc::new(move || replica.clock().settled_ms());
@@ -443,10 +442,20 @@ impl Worker {
         }
         let deadline = Instant::now() + grace;
         coordinator.finish_pops(deadline).await;
+        background::finish_serial_requests(&shared, deadline).await;
         listener.drain(deadline).await;
         peers_task.abort();
         lag_sampler.abort();
         tasks.iter().for_each(tokio::task::JoinHandle::abort);
+    }
+}
+
+fn cluster_buckets(shared: &NodeContext, coordinator: &Rc<coordinator::Worker>) -> ClusterBuckets {
+    ClusterBuckets {
+        views: shared.views.clone(),
+        control: shared.control.clone(),
+        shard: shared.shard.clone(),
+        coordinator: coordinator.clone(),
     }
 }
 
@@ -456,6 +465,7 @@ fn peer_service(shared: &Arc<NodeContext>, coordinator: &Rc<coordinator::Worker>
         control: shared.control.clone(),
         reclaim_owner: shared.reclaim_owner.clone(),
         pubsub: shared.pubsub.clone(),
+        shard: shared.shard.clone(),
         moving: shared.moves.clone(),
         http: shared.http_stats.clone(),
         rate_limiter: shared.pace.clone(),
@@ -484,6 +494,8 @@ fn redis_port(
     let replica = shared.replica.clone();
     RedisPort {
         pubsub,
+        shard: shared.shard.clone(),
+        new_databases_are_serial: shared.config.redis.serial_by_default,
         batcher: CommandBatcher::new(coordinator.clone(), gate.clone(), shared.redis_stats.clone()),
         coordinator,
         gate,

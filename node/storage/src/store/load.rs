@@ -21,6 +21,8 @@ pub(crate) struct Access {
     pub is_read: bool,
     /// Whether it takes too long for the caller's thread.
     is_costly: bool,
+    /// Whether the last fragment of the value suffices.
+    needs_only_end: bool,
 }
 
 #[derive(Clone, Copy)]
@@ -36,7 +38,12 @@ impl Access {
             decoder: Some(Decoder { applies_to: D::applies_to, decode }),
             is_read: false,
             is_costly,
+            needs_only_end: false,
         }
+    }
+
+    pub fn extend() -> Self {
+        Self { needs_only_end: true, ..Self::default() }
     }
 
     pub fn read<D: Decoded>() -> Self {
@@ -46,6 +53,7 @@ impl Access {
     fn needs_loading(self, Found { version, decoded }: &Found) -> bool {
         let applies = |(decoder, value): (Decoder, &Bytes)| (decoder.applies_to)(value);
         decoded.is_none()
+            && !self.needs_only_end
             && (version.is_fragment()
                 || self.decoder.zip(version.value.as_ref()).is_some_and(applies))
     }
@@ -100,6 +108,9 @@ impl Engine {
         access: Access,
         mode: ReadMode,
     ) -> Result<Found, ReadError> {
+        if access.needs_only_end {
+            return self.lookup(key, mode)?.map(Found::from).ok_or(ReadError::Abandoned);
+        }
         let Some(decoder) = access.decoder else {
             return self.lookup_whole(key, mode).map(Found::from);
         };

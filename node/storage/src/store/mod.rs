@@ -44,7 +44,7 @@ pub use salvage::{Salvaged, salvage};
 pub use sweep::{Interrupted, SweepEntry, Sweeper, Swept};
 pub use update::Applied;
 
-use crate::decoded::{Decoded, DecodedStats, Edit, Found, Stored};
+use crate::decoded::{Decoded, DecodedStats, Edit, Extension, Found, Stored};
 use crate::disk::Disk;
 use crate::error::{IoFailure, OpenError, ReadError, WriteError};
 use crate::key::TableKey;
@@ -146,6 +146,22 @@ impl Store {
             let decoded = old.decoded.as_ref().and_then(|_| old.clone().into_stored()?.decoded);
             let (edit, out) = f(old.version.value.as_ref(), decoded);
             (edit.into_dyn(), out)
+        })
+    }
+
+    /// Like [`Self::update`], but `f` sees only the end of a value with fragments, and may append
+    /// another. Nothing is cached.
+    pub fn extend<T: Send + 'static>(
+        &self,
+        key: &TableKey,
+        durability: Durability,
+        f: impl FnOnce(Option<&Bytes>) -> (Extension, T) + Send + 'static,
+    ) -> Ticket<Result<Applied<T>, WriteError>> {
+        self.engine.edit(key, Access::extend(), durability, |old| {
+            match f(old.version.value.as_ref()) {
+                (Extension::Plain(change), out) => (Edit::Plain(change), out),
+                (Extension::Append(fragment), out) => (Edit::AppendPlain(fragment), out),
+            }
         })
     }
 

@@ -465,7 +465,10 @@ impl Engine {
             Edit::Put(value, decoded) | Edit::Append(value, decoded) => {
                 (Some(value), 0, Some(decoded))
             }
-            Edit::Plain(Change::Put(value)) => (Some(value), 0, None),
+            Edit::AppendPlain(fragment) if old.value.is_some() => {
+                (Some(fragment), old.sequence, None)
+            }
+            Edit::Plain(Change::Put(value)) | Edit::AppendPlain(value) => (Some(value), 0, None),
             Edit::Plain(Change::Erase) if old.value.is_some() => (None, 0, None),
             Edit::Plain(Change::Keep | Change::Erase) => {
                 let durable = self.log.ticket(old.sequence, durability);

@@ -1,4 +1,4 @@
-//! The models of all protocols, in one test program. They run the code of `kvasir-core`.
+//! The models of all protocols, in one test program. They run the code of the pure crates.
 
 #![allow(clippy::unwrap_used)] // a failed call fails the test
 
@@ -9,6 +9,7 @@ mod model_eras;
 mod model_expiry;
 mod model_fold;
 mod model_hinted_handoff;
+mod model_journal;
 mod model_lww;
 mod model_moves;
 mod model_reclaim;

@@ -43,7 +43,7 @@ pub struct SettingsChange {
         skip_serializing_if = "Option::is_none"
     )]
     pub ttl: Option<Option<u64>>,
-    /// `siblings`, `lastWriteWins` or `redis`.
+    /// `siblings`, `lastWriteWins`, `redis` or `serial`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub mode: Option<Mode>,
     /// `off`, `conditional` or `all`.
@@ -104,6 +104,10 @@ pub enum BucketError {
     },
     #[error("`ttl` is {0} seconds; it must be from 1 to {TTL_MAX_SECONDS}, or null for no expiry")]
     Ttl(u64),
+    #[error("the mode `serial` is only for the buckets redis-0 to redis-15")]
+    SerialIsForDatabases,
+    #[error("the mode `serial` needs feature level 10. try: kvasir status")]
+    SerialNeedsLevel,
 }
 
 impl BucketSettings {
@@ -157,6 +161,13 @@ pub fn declare(
         && settings.mode != before.mode
     {
         return Err(BucketError::ModeFixed { bucket: bucket.to_string(), mode: before.mode });
+    }
+    match settings.mode {
+        Mode::Serial if !bucket.is_database() => return Err(BucketError::SerialIsForDatabases),
+        Mode::Serial if !document.feature_level.has_10() => {
+            return Err(BucketError::SerialNeedsLevel);
+        }
+        _ => {}
     }
     settings.validate(&document.replication)?;
     settings.validate(document.target_replication())?;

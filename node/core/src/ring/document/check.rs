@@ -10,11 +10,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::feature_level::FeatureLevel;
+use super::names::BucketName;
 use super::progress::{MAX_MOVES, MAX_PROOFS, MAX_RUNNING, MoveStage, OperationProgress};
 use super::record::{KEPT_OPERATIONS, OperationState};
 use super::restore::MAX_RESTORES;
 use super::slot::{Slot, SlotState};
-use super::{Document, PartitionEntry, SealedDocument};
+use super::{Document, Mode, PartitionEntry, SealedDocument};
 use crate::quorum::ConsistencyLevel;
 use crate::ring::partition::{self, MAX_PARTITION_BITS};
 
@@ -129,6 +130,16 @@ impl Document {
             "must have at most 1024 entries",
         )?;
         require(self.clears.latest() <= self.epoch, "clears", "must not name a later epoch")?;
+        let may_be_serial = |name: &BucketName| name.is_database() && self.feature_level.has_10();
+        require(
+            self.defaults.mode != Mode::Serial
+                && self
+                    .buckets
+                    .iter()
+                    .all(|(name, one)| one.mode != Mode::Serial || may_be_serial(name)),
+            "buckets",
+            "the mode serial is only for Redis databases, from feature level 10",
+        )?;
         let replicas =
             self.replication.values().sum::<u32>().min(self.target_replication().values().sum());
         let all = self.buckets.values().chain([&self.defaults]);

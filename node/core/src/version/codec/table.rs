@@ -16,7 +16,7 @@
 //! ```
 //! A run skips `gap` dots after the last covered one, and has 1 + `extra` dots. Numbers are LEB128.
 
-use crate::version::codec::put_sibling;
+use crate::version::codec::{FOLDED_VERSION, put_sibling};
 use crate::version::counter::{Counter, Folded, IncrementRun, Increments};
 use crate::version::dot::{Actor, Dot};
 use crate::version::reader::{CodecError, Reader, bounded_vec, put_dot, put_number};
@@ -158,7 +158,7 @@ pub(crate) fn dot(reader: &mut Reader<'_>, actors: &[Actor]) -> Result<Dot, Code
 /// Whether an encoded set has this layout or a later one, and at least `min` rows or siblings.
 pub(crate) fn has_entries(mut reader: Reader<'_>, min: u64) -> Result<bool, CodecError> {
     match reader.set_header()? {
-        (_, TIMELINE_VERSION..) => drop(Timeline::read_head(&mut reader)?),
+        (_, TIMELINE_VERSION..=FOLDED_VERSION) => drop(Timeline::read_head(&mut reader)?),
         (_, TABLE_VERSION) => {}
         _ => return Ok(false),
     }

@@ -108,6 +108,17 @@ impl Plan {
         }
     }
 
+    /// Fails if only a shard's leader may read and write the key.
+    pub(crate) fn check_leaderless(&self) -> Result<(), RequestError> {
+        match self.settings.mode {
+            Mode::Serial => Err(RequestError::BadValue {
+                reason: "the keys of a bucket in mode serial are served only by the Redis port"
+                    .into(),
+            }),
+            _ => Ok(()),
+        }
+    }
+
     pub fn incarnation(&self) -> u64 {
         self.formed.ring.document().clears.incarnation(self.key.bucket())
     }
@@ -134,7 +145,9 @@ impl Plan {
     pub fn now_us(&self, replica: &Replica) -> u64 {
         match self.settings.mode {
             Mode::Redis => replica.key_now_us(),
-            Mode::Siblings | Mode::LastWriteWins => replica.now_ms().saturating_mul(1_000),
+            Mode::Siblings | Mode::LastWriteWins | Mode::Serial => {
+                replica.now_ms().saturating_mul(1_000)
+            }
         }
     }
 

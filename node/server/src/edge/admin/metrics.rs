@@ -12,6 +12,7 @@ mod buckets;
 mod clients;
 mod cluster;
 mod collections;
+mod journal;
 mod memory;
 mod node;
 mod notifications;

@@ -297,6 +297,8 @@ pub enum RedisReply {
     Push(Vec<RedisReply>),
     /// Several consecutive replies to one command.
     Multiple(Vec<RedisReply>),
+    /// A reply that is already in the client's protocol version.
+    Encoded(Bytes),
 }
 
 /// A destination for encoded replies.
@@ -346,6 +348,7 @@ impl RedisReply {
             }
             Self::Null => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"$-1\r\n" }),
             Self::NullArray => out.extend_from_slice(if resp3 { b"_\r\n" } else { b"*-1\r\n" }),
+            Self::Encoded(encoded) => sink.value(encoded),
             Self::Multiple(replies) => replies.iter().for_each(|item| item.write(sink, resp3)),
             Self::List(list) | Self::Set(list) | Self::Push(list) => {
                 let kind = match self {

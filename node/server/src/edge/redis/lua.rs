@@ -199,7 +199,7 @@ impl From<RedisReply> for Reply {
         match reply {
             RedisReply::Null | RedisReply::NullArray => Self::Nil,
             RedisReply::Number(number) => Self::Integer(number),
-            RedisReply::Bytes(bytes) => Self::Bulk(bytes),
+            RedisReply::Bytes(bytes) | RedisReply::Encoded(bytes) => Self::Bulk(bytes),
             RedisReply::Double(text) => Self::Bulk(text.into()),
             RedisReply::Simple(word) => Self::Status(word.to_string()),
             RedisReply::Status(text) => Self::Status(text),

@@ -29,6 +29,7 @@ use crate::edge::admission::{AdmissionGate, weight_of_keys};
 use crate::edge::buckets::{Buckets, SettingsError};
 use crate::edge::budget::Budget;
 use crate::pubsub::Broker;
+use crate::shard::ShardHandle;
 use crate::suspension::Overdue;
 
 pub struct RedisPort {
@@ -46,6 +47,8 @@ pub struct RedisPort {
     /// Limits the long pages of keys that are collected at once.
     pub long_pages: LongPages,
     pub pubsub: Broker,
+    pub shard: ShardHandle,
+    pub new_databases_are_serial: bool,
     pub lua: Rc<LuaEngine>,
     pub scripts: Arc<ScriptCache>,
     /// Timeout per command.
@@ -95,6 +98,10 @@ pub(super) fn bucket_name(database: u8) -> BucketName {
     BucketName::new(&bucket(database)).expect("the names of databases are valid")
 }
 
+fn mode_changed() -> RedisReply {
+    RedisReply::Error("NOTRUN the database has just been created in another mode".to_string())
+}
+
 impl RedisPort {
     pub fn now_ms(&self) -> u64 {
         (self.now_us)() / 1_000
@@ -130,10 +137,38 @@ impl RedisPort {
         Rc::new(UnreadBytes::new(self.gate.pressure().responses()))
     }
 
-    /// Returns whether the database's bucket is declared in Redis mode.
+    /// Returns whether the database's bucket is declared in a mode that this port serves.
     pub fn is_created(&self, database: u8) -> bool {
         let settings = BucketName::new(&bucket(database)).map(|name| self.buckets.settings(name));
-        matches!(settings, Some(Ok(found)) if found.declared && found.settings.mode == Mode::Redis)
+        let is_served = |mode| matches!(mode, Mode::Redis | Mode::Serial);
+        matches!(settings, Some(Ok(found)) if found.declared && is_served(found.settings.mode))
+    }
+
+    /// Returns a bit for each database that has the mode `serial`, or will get it on first use.
+    pub(super) fn serial_databases(&self) -> u16 {
+        let (declared, serial) = self.buckets.databases();
+        if self.new_databases_are_serial { serial | !declared } else { serial }
+    }
+
+    /// Like [`Self::prepare`] for a set of databases, which must have the mode `serial`.
+    pub(super) async fn prepare_serial(&self, databases: u16) -> Result<(), RedisReply> {
+        for database in (0..DATABASES.len() as u8).filter(|database| databases >> database & 1 == 1)
+        {
+            self.prepare(database).await?;
+        }
+        match self.buckets.databases().1 & databases == databases {
+            true => Ok(()),
+            false => Err(mode_changed()),
+        }
+    }
+
+    /// Like [`Self::prepare`], and then waits until the database's owners have all earlier writes.
+    pub(super) async fn prepare_listing(&self, database: u8) -> Result<Bytes, RedisReply> {
+        let bucket = self.prepare(database).await?;
+        if self.buckets.databases().1 >> database & 1 == 1 {
+            self.shard.settle().await?;
+        }
+        Ok(bucket)
     }
 
     /// Fails with `LOADING` during a restore. Redis sends that error at startup, so clients retry.
@@ -155,7 +190,8 @@ impl RedisPort {
         let lock = timeout_at(deadline, self.create_lock.lock());
         let _guard = Box::pin(waits::on(Cause::Queue, lock)).await;
         while self.created_databases.get() >> database & 1 == 0 && !self.is_created(database) {
-            let change = SettingsChange { mode: Some(Mode::Redis), ..SettingsChange::default() };
+            let mode = if self.new_databases_are_serial { Mode::Serial } else { Mode::Redis };
+            let change = SettingsChange { mode: Some(mode), ..SettingsChange::default() };
             match self.buckets.change(bucket.clone(), change).await {
                 Ok(_) => break,
                 Err(SettingsError::Busy | SettingsError::Races(_)) if Instant::now() < deadline => {
@@ -176,7 +212,11 @@ impl RedisPort {
         mut commands: Vec<CommandPlan>,
         reply_bytes: &Rc<UnreadBytes>,
     ) -> (Vec<RedisReply>, usize) {
-        let prepared = self.prepare(database).await;
+        let prepared = self.prepare(database).await.and_then(|bucket| {
+            (self.buckets.databases().1 >> database & 1 == 0)
+                .then_some(bucket)
+                .ok_or_else(mode_changed)
+        });
         let (bucket, _permit) =
             match prepared.and_then(|bucket| Ok((bucket, self.admit(&commands)?))) {
                 Ok(admitted) => admitted,

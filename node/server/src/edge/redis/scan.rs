@@ -129,7 +129,11 @@ impl RedisPort {
         }
         let from = cursor.checked_mul(1 << CURSOR_SHIFT);
         let from = from.ok_or_else(|| RedisReply::Error("ERR invalid cursor".to_owned()))?;
-        let (bucket, prefix) = (self.prepare(database).await?, literal_prefix(&pattern));
+        let bucket = match &args[1][..] {
+            b"0" => self.prepare_listing(database).await?,
+            _ => self.prepare(database).await?,
+        };
+        let prefix = literal_prefix(&pattern);
         let wait_left = &mut (self.timeout / 2);
         let mut page = self.page(&bucket, (from, None, &prefix), count, wait_left).await?;
         // Extend the page until its cursor differs from the request's, or the scan would loop.
@@ -162,7 +166,7 @@ impl RedisPort {
         pattern: &[u8],
         mut on_page: impl FnMut(Vec<Bytes>) -> Result<(), RedisReply>,
     ) -> Result<(), RedisReply> {
-        let bucket = self.prepare(database).await?;
+        let bucket = self.prepare_listing(database).await?;
         let (mut from, prefix, mut wait_left) = (0, literal_prefix(pattern), self.timeout);
         loop {
             let page =
@@ -207,7 +211,7 @@ impl RedisPort {
     /// DBSIZE. Uses the nodes' counters for a large database. A small one is listed instead, which
     /// is exact even while replicas differ.
     pub async fn size(&self, database: u8) -> Result<RedisReply, RedisReply> {
-        let bucket = self.prepare(database).await?;
+        let bucket = self.prepare_listing(database).await?;
         let counts = {
             let _permit = self.gate.enter(SINGLE_WEIGHT)?;
             self.coordinator

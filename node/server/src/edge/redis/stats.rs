@@ -15,7 +15,7 @@ use crate::edge::stats::{Counts, GaugeGuard, Operation, Protocol, RequestStats};
 use crate::pubsub::PubSubStats;
 
 /// Redis error codes, each with the equivalent HTTP status. Unlisted codes count as `err`.
-const ERROR_CODES: [(&str, u16); 11] = [
+const ERROR_CODES: [(&str, u16); 12] = [
     ("err", 400),
     ("wrongtype", 400),
     ("execabort", 400),
@@ -24,6 +24,7 @@ const ERROR_CODES: [(&str, u16); 11] = [
     ("wrongpass", 403),
     ("noperm", 403),
     ("tryagain", 503),
+    ("notrun", 503),
     ("unknown", 503),
     ("loading", 503),
     ("misconf", 507),
@@ -68,6 +69,14 @@ impl RedisStats {
             .map(|((code, _), count)| (*code, count.load(Relaxed)))
     }
 
+    pub(super) fn count_lookups(&self, hits: u64, misses: u64) {
+        for (sum, count) in [(&self.hits, hits), (&self.misses, misses)] {
+            if count > 0 {
+                sum.fetch_add(count, Relaxed);
+            }
+        }
+    }
+
     /// Counts an error and returns its equivalent HTTP status.
     fn record_error(&self, message: &str) -> u16 {
         let word = message.split(' ').next().unwrap_or_default();
@@ -91,11 +100,7 @@ impl Lookups {
     }
 
     pub fn publish(self, stats: &RedisStats) {
-        for (sum, count) in [(&stats.hits, self.hits), (&stats.misses, self.misses)] {
-            if count > 0 {
-                sum.fetch_add(count, Relaxed);
-            }
-        }
+        stats.count_lookups(self.hits, self.misses);
     }
 }
 

@@ -225,6 +225,8 @@ fn port(rules: Option<AccessRules>) -> RedisPort {
     let stats = Arc::new(RedisStats::default());
     RedisPort {
         pubsub: crate::pubsub::tests::single_node_broker(stats.pubsub.clone()),
+        shard: crate::shard::ShardHandle::new(Default::default()),
+        new_databases_are_serial: false,
         batcher: CommandBatcher::new(coordinator.clone(), gate.clone(), stats.clone()),
         coordinator,
         gate,

@@ -105,6 +105,7 @@ impl Session {
             }
             QueuedCommand::Invalid(_, reply) => return Err(reply),
             QueuedCommand::Session(args) => args,
+            QueuedCommand::Serial(..) => return Err(super::serial::mixed_modes()),
         };
         match name {
             "select" => return Err(self.run_local_command(port, &args)),
@@ -160,7 +161,7 @@ impl Session {
         Ok(plan)
     }
 
-    async fn run_queued(
+    pub(super) async fn run_queued(
         &mut self,
         port: &RedisPort,
         args: &[Bytes],

@@ -7,6 +7,7 @@ mod blocking;
 mod exec;
 mod loading;
 mod pubsub;
+mod serial;
 mod settings;
 mod setup;
 mod slow_log;
@@ -46,6 +47,8 @@ use slow_log::Company;
 /// A command that can be queued for `EXEC`.
 enum QueuedCommand {
     Keys(&'static str, CommandPlan),
+    /// A command on keys in a database of mode `serial`.
+    Serial(&'static kvasir_commands::Command, Vec<Bytes>),
     Session(Vec<Bytes>),
     /// A command with invalid arguments. The rest of the transaction still runs.
     Invalid(&'static str, RedisReply),
@@ -54,6 +57,8 @@ enum QueuedCommand {
 /// A parsed command. A script is planned later, because its source may have to be fetched.
 enum ParsedCommand {
     Ready(QueuedCommand),
+    /// Like [`QueuedCommand::Serial`], outside a transaction.
+    Serial(&'static kvasir_commands::Command),
     Script(&'static str),
     /// A pop that waits or has several keys, outside a transaction.
     Pop(&'static str, MultiPop),
@@ -65,6 +70,7 @@ impl QueuedCommand {
     fn operation(&self) -> Operation {
         match self {
             Self::Keys(_, planned) => key_operation(planned),
+            Self::Serial(command, _) => serial::operation(command),
             Self::Session(args) => session_operation(&args[0]),
             Self::Invalid(..) => Operation::Other,
         }
@@ -72,12 +78,15 @@ impl QueuedCommand {
 
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let steps = if let Self::Keys(_, planned) = self { &planned.steps[..] } else { &[] };
-        steps.iter().map(|(key, _)| key)
+        // These are not only its keys, but the first one is.
+        let args = if let Self::Serial(_, args) = self { &args[1..] } else { &[] };
+        steps.iter().map(|(key, _)| key).chain(args)
     }
 
     fn name(&self) -> &'static str {
         match self {
             Self::Keys(name, _) | Self::Invalid(name, _) => name,
+            Self::Serial(command, _) => command.name,
             Self::Session(args) => find(&args[0]).map_or("", |command| command.name),
         }
     }
@@ -92,11 +101,16 @@ pub struct Session {
     /// The commands queued since `MULTI`, with their memory reservations.
     queue: Option<Vec<(QueuedCommand, BudgetReservation)>>,
     queued_bytes: usize,
+    /// The database that a queued `SELECT` has named.
+    queued_database: Option<u8>,
     /// Whether a command was rejected after `MULTI`, so that `EXEC` will fail.
     transaction_aborted: bool,
     queued_scripts: QueuedScripts,
     watch: Option<Watch>,
+    stamps: serial::Stamps,
     failed_watches: FailedWatches,
+    /// Set from a request that the leader left unanswered until the client has all its replies.
+    has_failed: bool,
     /// Present while the client has subscriptions.
     pub subscriber: Option<Subscriber>,
     pub blocked: Option<Blocked>,
@@ -126,7 +140,10 @@ impl Session {
             queued_bytes: 0,
             transaction_aborted: false,
             queued_scripts: QueuedScripts::default(),
+            queued_database: None,
             watch: None,
+            stamps: serial::Stamps::default(),
+            has_failed: false,
             failed_watches: FailedWatches::default(),
             subscriber: None,
             blocked: None,
@@ -144,10 +161,21 @@ impl Session {
         out: &mut ReplyBuffer,
     ) {
         let stats = &mut PipelineStats::start(&port.stats, commands.len());
-        let mut pending = (SmallVec::new(), Vec::with_capacity(commands.len()));
-        let mut published = Vec::new();
+        let (mut pending, mut published) = ((SmallVec::new(), Vec::new()), Vec::new());
+        let mut calls = SmallVec::new();
         for args in &commands {
-            let parsed = match self.parse(port, args) {
+            let parsed = self.parse(port, args);
+            if !calls.is_empty() && !matches!(parsed, Ok(ParsedCommand::Serial(_))) {
+                self.run_serial(port, &mut calls, out, stats).await;
+            }
+            let parsed = match parsed {
+                Ok(ParsedCommand::Serial(command)) => {
+                    self.flush_published(port, &mut published, out, stats).await;
+                    self.run_pending(port, &mut pending, out, stats).await;
+                    stats.received(serial::operation(command), args);
+                    calls.push((command, &args[..]));
+                    continue;
+                }
                 Ok(ParsedCommand::Publish) => {
                     stats.received(Operation::Other, args);
                     self.run_pending(port, &mut pending, out, stats).await;
@@ -172,6 +200,7 @@ impl Session {
             stats.received(operation, args);
             match parsed {
                 Ok(QueuedCommand::Keys(_, planned)) if self.queue.is_none() => {
+                    pending.1.reserve(commands.len() - pending.1.len());
                     pending.0.push(&args[..]);
                     pending.1.push(match &self.watch {
                         Some(watch) => watch.make_atomic(self.database, planned),
@@ -188,6 +217,7 @@ impl Session {
         }
         self.flush_published(port, &mut published, out, stats).await;
         self.run_pending(port, &mut pending, out, stats).await;
+        self.run_serial(port, &mut calls, out, stats).await;
     }
 
     /// Replies to a command that does not run together with its neighbours.
@@ -219,7 +249,7 @@ impl Session {
                 }
                 Err(reply) => reply,
             },
-            (Ok(QueuedCommand::Keys(..)), None) => {
+            (Ok(QueuedCommand::Keys(..) | QueuedCommand::Serial(..)), None) => {
                 unreachable!("it is pending")
             }
         };
@@ -291,6 +321,9 @@ impl Session {
         }
         self.check_context(command.name)?;
         self.check_loaded(port, command)?;
+        if let Some(parsed) = self.parse_serial(port, (command, args))? {
+            return Ok(parsed);
+        }
         Ok(ParsedCommand::Ready(match command.run {
             Run::Keys(plan) => match plan(args, port.now_ms()) {
                 Ok(mut planned) => {

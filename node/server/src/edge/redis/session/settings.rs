@@ -6,6 +6,7 @@ use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::Session;
+use super::serial::Stamps;
 use crate::edge::redis::watch::{FailedWatches, Watch};
 use crate::remote::RemoteClient;
 
@@ -16,6 +17,7 @@ pub struct Settings {
     database: u8,
     name: Bytes,
     watch: Option<Watch>,
+    stamps: Stamps,
     failed_watches: FailedWatches,
     arrived: Instant,
 }
@@ -38,9 +40,12 @@ impl Session {
             database,
             name,
             watch,
+            stamps,
             failed_watches,
             queue: _,
             queued_bytes: _,
+            queued_database: _,
+            has_failed: _,
             transaction_aborted: _,
             queued_scripts: _,
             subscriber: _,
@@ -55,16 +60,26 @@ impl Session {
             database,
             name,
             watch,
+            stamps,
             failed_watches,
             arrived,
         }
     }
 
     pub fn resume(settings: Settings, remote: Rc<RemoteClient>) -> Self {
-        let Settings { id, credential, resp3, database, name, watch, failed_watches, arrived } =
-            settings;
+        let Settings {
+            id,
+            credential,
+            resp3,
+            database,
+            name,
+            watch,
+            stamps,
+            failed_watches,
+            arrived,
+        } = settings;
         let mut new = Self::new(id, remote);
         new.client_auth.credential = credential;
-        Self { resp3, database, name, watch, failed_watches, arrived, ..new }
+        Self { resp3, database, name, watch, stamps, failed_watches, arrived, ..new }
     }
 }

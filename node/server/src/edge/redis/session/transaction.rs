@@ -6,7 +6,7 @@ use super::super::codec::RedisReply;
 use super::super::run::RedisPort;
 use super::super::script::QueuedScripts;
 use super::super::stats::PipelineStats;
-use super::super::watch::{self, FailedWatches, Watch};
+use super::super::watch::{self, Watch};
 use super::super::{command, unsupported};
 use super::{QueuedCommand, Session, error};
 use crate::edge::budget::BudgetReservation;
@@ -38,6 +38,10 @@ impl Session {
                 format!("ERR a transaction is limited to {QUEUED_MAX} commands. try: a shorter one")
             }
             Some(reservation) => {
+                if queued.name() == "select" {
+                    self.queued_database =
+                        command::database(&args[1]).ok().or(self.queued_database);
+                }
                 queue.push((queued, reservation));
                 self.queued_scripts.record(args);
                 return Ok(());
@@ -50,7 +54,7 @@ impl Session {
 
     /// Ends the transaction and returns its queued commands.
     pub(super) fn take_queue(&mut self) -> Option<Vec<(QueuedCommand, BudgetReservation)>> {
-        self.queued_scripts = QueuedScripts::default();
+        (self.queued_scripts, self.queued_database) = (QueuedScripts::default(), None);
         self.queue.take()
     }
 
@@ -62,8 +66,15 @@ impl Session {
         if self.queue.is_some() {
             return Err(error("ERR WATCH inside MULTI is not allowed"));
         }
-        let watched = self.start_watch(port, keys).await;
+        let is_serial = port.serial_databases() >> self.database & 1 == 1;
+        let watched = match is_serial {
+            true => self.watch_serial(port, keys).await.map(|()| RedisReply::OK),
+            false => self.start_watch(port, keys).await,
+        };
         match watched {
+            Ok(_) if is_serial => {
+                keys.iter().for_each(|key| self.failed_watches.remove(self.database, key))
+            }
             Ok(_) => self.failed_watches.remove(self.database, &keys[0]),
             Err(_) => self.failed_watches.add(self.database, keys),
         }
@@ -105,14 +116,15 @@ impl Session {
     /// the same pipeline as a failed `WATCH`.
     pub fn mark_caught_up(&mut self) {
         self.failed_watches.is_recent &= self.queue.is_some();
+        self.has_failed = false;
     }
 
     pub(super) fn unwatch(&mut self) -> RedisReply {
-        (self.watch, self.failed_watches) = (None, FailedWatches::default());
+        (self.watch, self.stamps, self.failed_watches) = Default::default();
         RedisReply::OK
     }
 
-    /// Runs a transaction: one write for each key, in order, but not atomically across keys.
+    /// Runs a transaction. Only in a database of mode `serial` is it atomic across keys.
     pub(super) async fn exec(
         &mut self,
         port: &RedisPort,
@@ -120,19 +132,37 @@ impl Session {
     ) -> RedisReply {
         let Some(queue) = self.take_queue() else { return error("ERR EXEC without MULTI") };
         let (watch, failed_watches) = (self.watch.take(), std::mem::take(&mut self.failed_watches));
+        let stamps = std::mem::take(&mut self.stamps);
         if self.transaction_aborted {
             return error("EXECABORT Transaction discarded because of previous errors.");
         }
         let (queue, _reservations): (Vec<_>, Vec<_>) = queue.into_iter().unzip();
-        if watch.as_ref().is_some_and(|watch| !stays_on_watched_key(watch, self.database, &queue)) {
-            return watch::second_key_error();
-        } else if failed_watches
-            .must_discard(queue.iter().flat_map(QueuedCommand::keys), watch.is_some())
+        let is_serial = port.serial_databases() >> self.database & 1 == 1;
+        let is_other = |queued: &QueuedCommand| match queued {
+            QueuedCommand::Session(_) => false,
+            _ => matches!(queued, QueuedCommand::Serial(..)) != is_serial,
+        };
+        if queue.iter().any(is_other)
+            || if is_serial { watch.is_some() } else { !stamps.is_empty() }
         {
+            return super::serial::mixed_modes();
+        } else if watch
+            .as_ref()
+            .is_some_and(|watch| !stays_on_watched_key(watch, self.database, &queue))
+        {
+            return watch::second_key_error();
+        } else if failed_watches.must_discard(
+            queue.iter().flat_map(QueuedCommand::keys),
+            watch.is_some() || !stamps.is_empty(),
+        ) {
             return error(WATCH_FAILED);
         }
         let labels = Vec::from_iter(queue.iter().map(|queued| (queued.name(), queued.operation())));
-        let replies = match self.run_queue(port, queue, watch, stats).await {
+        let replies = match is_serial {
+            true => self.exec_serial(port, queue, stamps, stats).await,
+            false => self.run_queue(port, queue, watch, stats).await,
+        };
+        let replies = match replies {
             Ok(replies) => replies,
             Err(aborted) => return aborted,
         };

@@ -1,0 +1,117 @@
+//! How the node's threads reach its member of the shard.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bytes::Bytes;
+use kvasir_core::id::NodeId;
+use kvasir_core::version::Ballot;
+use kvasir_shard::{
+    Change, Failure, Load, Message, Refusal, RequestResult, Status, Ticket, Waited,
+};
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::Instant;
+
+/// Messages from peers are dropped while those that wait for the member are larger than this.
+const QUEUED_MAX_BYTES: usize = 64 << 20;
+/// What a waiting message takes apart from its contents.
+const MESSAGE_BYTES: usize = 256;
+
+pub(super) type Client = oneshot::Sender<RequestResult>;
+
+/// Admission bounds the requests among these, and the member its loads and stores.
+pub(super) enum Input {
+    Request { client: Client, request: Bytes, may_write: bool, arrived: Instant },
+    Messages { from: NodeId, messages: Vec<Message>, bytes: usize },
+    ConnectionLost(NodeId),
+    Loaded(Load, Result<Bytes, String>),
+    Stored { ticket: Ticket, changes: Vec<Change>, is_stored: bool },
+}
+
+/// What the member last reported.
+#[derive(Clone, Default)]
+pub(super) struct Published {
+    pub status: Status,
+    /// With its recipients, and the time of the report.
+    pub heartbeat: Option<(Message, Vec<NodeId>, Instant)>,
+}
+
+struct Shared {
+    inputs: mpsc::UnboundedSender<Input>,
+    inbox: Mutex<Option<ShardInbox>>,
+    queued_bytes: AtomicUsize,
+    published: Mutex<Published>,
+}
+
+#[derive(Clone)]
+pub struct ShardHandle(Arc<Shared>);
+
+/// What the member's task starts with.
+pub struct ShardInbox {
+    pub(super) inputs: mpsc::UnboundedReceiver<Input>,
+    pub(super) promise: Ballot,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl ShardHandle {
+    /// `promise` is the one that this node has stored.
+    pub fn new(promise: Ballot) -> Self {
+        let (sender, inputs) = mpsc::unbounded_channel();
+        Self(Arc::new(Shared {
+            inputs: sender,
+            inbox: Mutex::new(Some(ShardInbox { inputs, promise })),
+            queued_bytes: AtomicUsize::new(0),
+            published: Mutex::default(),
+        }))
+    }
+
+    /// Returns the inbox to the first caller.
+    pub fn take_inbox(&self) -> Option<ShardInbox> {
+        lock(&self.0.inbox).take()
+    }
+
+    /// Has the leader run a [`kvasir_commands::Request`].
+    pub async fn run(&self, request: Bytes, may_write: bool) -> RequestResult {
+        let (client, answer) = oneshot::channel();
+        self.send(Input::Request { client, request, may_write, arrived: Instant::now() });
+        answer.await.unwrap_or_else(|_| {
+            let failure =
+                if may_write { Failure::Unknown } else { Failure::Refused(Refusal::NoLeader) };
+            RequestResult { result: Err(failure), waited: Waited::default() }
+        })
+    }
+
+    /// Waits until the owners have all changes that were made before this call.
+    pub async fn settle(&self) -> Result<(), Failure> {
+        self.run(kvasir_shard::SETTLE, false).await.result.map(drop)
+    }
+
+    /// Passes on a peer's messages, or drops them if too many are waiting.
+    pub fn deliver(&self, from: NodeId, messages: Vec<Message>) {
+        let bytes = messages.iter().map(|message| MESSAGE_BYTES + message.bytes()).sum();
+        if self.0.queued_bytes.load(Relaxed) < QUEUED_MAX_BYTES {
+            self.0.queued_bytes.fetch_add(bytes, Relaxed);
+            self.send(Input::Messages { from, messages, bytes });
+        }
+    }
+
+    pub(super) fn release(&self, bytes: usize) {
+        self.0.queued_bytes.fetch_sub(bytes, Relaxed);
+    }
+
+    pub(super) fn send(&self, input: Input) {
+        // The member ends only with the node.
+        _ = self.0.inputs.send(input);
+    }
+
+    pub fn status(&self) -> Status {
+        self.published().status
+    }
+
+    pub(super) fn published(&self) -> MutexGuard<'_, Published> {
+        lock(&self.0.published)
+    }
+}

@@ -1,0 +1,19 @@
+//! Runs this node's [`kvasir_shard::Member`], which serves the Redis databases of mode `serial`.
+//!
+//! The member is one task on one worker ([`driver`]). All other threads reach it through a
+//! [`ShardHandle`]. It starts once the cluster has such a database.
+//!
+//! - `host` answers its questions from the cluster view.
+//! - `journal` writes its journal and its promise.
+//! - `owners` loads and stores records at a majority of their owners, and serves such stores.
+//! - `signs_of_life` sends its heartbeats, and notices a closed connection to the leader.
+
+pub mod driver;
+mod handle;
+mod host;
+mod journal;
+pub mod owners;
+pub mod signs_of_life;
+
+pub use handle::{ShardHandle, ShardInbox};
+pub use journal::load_promise;

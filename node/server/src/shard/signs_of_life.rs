@@ -1,0 +1,52 @@
+//! How acceptors learn that the leader is alive, and that it has died.
+
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kvasir_shard::HEARTBEAT_MS;
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+
+use super::handle::{Input, ShardHandle};
+use crate::peer::{CallError, Peers, Request};
+use crate::replica::SharedView;
+
+/// Heartbeats go on for this long while the member makes no progress.
+const BUSY_MAX: Duration = Duration::from_secs(3);
+/// How long a node takes to answer [`Request::Hold`].
+pub const HOLD: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(20);
+
+/// Sends the heartbeats. It runs on the control thread, so that a busy leader does not seem dead.
+pub async fn send_heartbeats(handle: ShardHandle, views: Arc<SharedView>, peers: Rc<Peers>) {
+    views.wait_until(|| views.peek(|view| view.serial_databases() != 0)).await;
+    let mut beat = interval(Duration::from_millis(HEARTBEAT_MS));
+    beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        beat.tick().await;
+        let heartbeat = handle.published().heartbeat.clone();
+        let Some((message, nodes, _)) = heartbeat.filter(|(.., at)| at.elapsed() < BUSY_MAX) else {
+            continue;
+        };
+        let view = views.load();
+        for (node, member) in view.members.iter().filter(|(node, _)| nodes.contains(node)) {
+            peers.notify(*node, &member.peer_address, Request::Heartbeat(message.clone()));
+        }
+    }
+}
+
+/// Keeps a call open at the leader. It fails at once when that process ends.
+pub(super) async fn watch_leader(handle: ShardHandle, views: Arc<SharedView>, peers: Rc<Peers>) {
+    loop {
+        let view = views.load();
+        let leader = handle.status().leader.map(|(node, _)| node).filter(|node| *node != view.me);
+        if let Some((node, member)) = leader.and_then(|node| view.members.get_key_value(&node)) {
+            let deadline = Instant::now() + 2 * HOLD;
+            match peers.call(*node, &member.peer_address, None, Request::Hold, deadline).await {
+                Ok(_) | Err(CallError::Deadline { .. }) => {}
+                Err(_) => handle.send(Input::ConnectionLost(*node)),
+            }
+        }
+        sleep(RETRY_PAUSE).await;
+    }
+}

@@ -1,0 +1,115 @@
+//! What a member needs to know from its node, and what it has that node do.
+
+use bytes::Bytes;
+use kvasir_core::id::NodeId;
+use kvasir_journal::Write;
+
+use crate::message::{Message, Refusal};
+
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Key {
+    pub database: u8,
+    pub name: Bytes,
+}
+
+/// The node, under the cluster document of the member's current [`crate::JournalSeat`].
+pub trait Host {
+    /// Returns a monotonic time, for timeouts.
+    fn now_ms(&self) -> u64;
+
+    /// Returns the cluster time in Unix milliseconds, by which keys expire.
+    fn time_ms(&self) -> u64;
+
+    fn epoch(&self) -> u64;
+
+    /// Returns the node's reclaim generation.
+    fn generation(&self) -> u64;
+
+    fn incarnation(&self, database: u8) -> u64;
+
+    /// Fails if the key's owners would not store a value for it, or else a tombstone.
+    fn check_store(&self, key: &Key, has_value: bool) -> Result<(), Refusal>;
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    pub cache_bytes: usize,
+    pub value_max_bytes: usize,
+}
+
+/// Asks for the highest version of a key among a majority of its owners.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Load {
+    pub key: Key,
+    /// No other load of this process has the same.
+    pub id: (u64, u64),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    pub key: Key,
+    /// A [`kvasir_core::version::Versioned`] record.
+    pub record: Bytes,
+}
+
+/// Asks for a majority of each key's owners to sync its record. Each change must be reported back
+/// once, as stored or as failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Store {
+    pub changes: Vec<Change>,
+    /// The reclaim generation that the owners must check.
+    pub generation: u64,
+    pub ticket: Ticket,
+}
+
+/// Identifies a store in the reports of its results.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Ticket {
+    /// The round of the leader's ballot.
+    pub(crate) term: u64,
+    /// The oldest batch with a change that the store contains or supersedes.
+    pub(crate) since: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Failure {
+    /// The request had no effect.
+    Refused(Refusal),
+    /// It may have had one.
+    Unknown,
+    /// It took effect, but its reply was too large for a receipt.
+    ReplyLost,
+}
+
+/// What a request has waited for, apart from its commit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Waited {
+    /// Until its last copy was sent.
+    pub leader_ms: u64,
+    pub load_ms: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RequestResult {
+    pub result: Result<Bytes, Failure>,
+    pub waited: Waited,
+}
+
+/// `T` identifies the client of a request.
+#[derive(Debug)]
+pub struct Output<T> {
+    /// For other nodes. Those to one node should arrive in this order.
+    pub messages: Vec<(NodeId, Message)>,
+    /// For the local disk, in this order.
+    pub writes: Vec<Write>,
+    pub loads: Vec<Load>,
+    pub stores: Vec<Store>,
+    pub answers: Vec<(T, RequestResult)>,
+}
+
+impl<T> Default for Output<T> {
+    fn default() -> Self {
+        let (messages, writes, loads, stores, answers) = Default::default();
+        Self { messages, writes, loads, stores, answers }
+    }
+}

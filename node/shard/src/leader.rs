@@ -1,0 +1,223 @@
+//! Runs requests one after the other on a cache, and commits their effects to the journal.
+//!
+//! - [`running`] takes a request from its arrival to its reply, with a [`draft`] of the [`cache`].
+//! - [`waiting`] holds those that lack a key or room, and [`senders`] their receipts and replies.
+//! - [`storing`] has the owners store committed changes, and [`trimming`] then shortens the journal.
+//!
+//! Invariant: a key's last change is in the journal or on a majority of its owners, and in the
+//! cache until it is the latter.
+
+mod cache;
+mod draft;
+mod running;
+mod senders;
+mod storing;
+mod trimming;
+mod waiting;
+
+use bytes::Bytes;
+use kvasir_core::id::NodeId;
+use kvasir_core::version::{Ballot, Position, Version};
+use kvasir_journal::effects::{self, Effect, Effects};
+use kvasir_journal::planted::{Bug, is_planted};
+use kvasir_journal::{Ack, Journal, Outbox, Replication};
+
+use crate::host::{Change, Host, Key, Limits, Output, Store, Ticket};
+use cache::Cache;
+use running::Settling;
+use senders::Senders;
+use storing::Storing;
+use trimming::Pins;
+use waiting::Waiting;
+
+/// The journal's time holds back a takeover's only if it is ahead by less than this.
+const TIME_LEAD_MAX_MS: u64 = 60_000;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaderStats {
+    pub journal_bytes: usize,
+    /// The changes that are not yet on a majority of their owners.
+    pub unstored_keys: usize,
+    pub cached_keys: usize,
+    pub cached_bytes: usize,
+    pub waiting_requests: usize,
+}
+
+/// A leader's cache, which is valid for a journal at this position.
+pub(crate) struct Retained(Cache, Position);
+
+#[derive(Debug)]
+pub(crate) struct UnreadableJournal;
+
+pub(crate) struct Leader {
+    me: NodeId,
+    limits: Limits,
+    replication: Replication,
+    /// The number of this ballot's first batch. Nothing is answered before that is committed.
+    first_batch: u64,
+    /// The effects for the next batch.
+    open: Effects,
+    version: Version,
+    time_ms: u64,
+    cache: Cache,
+    pins: Pins,
+    senders: Senders,
+    waiting: Waiting,
+    storing: Storing,
+    settling: Vec<Settling>,
+    /// The last round that a majority has confirmed, and when that was noticed.
+    confirmed: (u64, u64),
+}
+
+impl Leader {
+    pub fn new(
+        me: NodeId,
+        replication: Replication,
+        retained: Option<Retained>,
+        limits: Limits,
+        host: &impl Host,
+    ) -> Result<Self, UnreadableJournal> {
+        let (inherited, info) = (replication.journal().clone(), replication.journal().info());
+        let is_valid = |one: &Retained| one.1 == info.position || is_planted(Bug::KeepCache);
+        let (time_ms, bodies) = (host.time_ms(), inherited.batches().map(|one| one.body().len()));
+        // A volume that was rolled back unnoticed may have forgotten the last versions.
+        let counter = info.version.counter.max(time_ms * 1_000);
+        let mut leader = Self {
+            me,
+            limits,
+            first_batch: info.position.number + 1,
+            open: Effects::default(),
+            version: match is_planted(Bug::LowVersions) {
+                true => info.version,
+                false => Version { epoch: info.version.epoch.max(host.epoch()), counter },
+            },
+            time_ms: Some(info.time_ms).filter(|ms| *ms < time_ms + TIME_LEAD_MAX_MS).unwrap_or(0),
+            cache: retained.filter(is_valid).map(|one| one.0.unpinned()).unwrap_or_default(),
+            pins: Pins::new(info.first.max(1), bodies, host.now_ms()),
+            senders: Senders::default(),
+            waiting: Waiting::new(replication.ballot().round),
+            storing: Storing::default(),
+            settling: Vec::new(),
+            confirmed: (0, host.now_ms()),
+            replication,
+        };
+        leader.inherit(&inherited, host.now_ms())?;
+        leader.seal(host);
+        Ok(leader)
+    }
+
+    /// Makes the journal's changes and receipts this leader's own. All count as unstored.
+    fn inherit(&mut self, journal: &Journal, now_ms: u64) -> Result<(), UnreadableJournal> {
+        for batch in journal.batches() {
+            let (body, number) = (batch.body(), batch.info().position.number);
+            for effect in effects::decode(&body).ok_or(UnreadableJournal)? {
+                match effect {
+                    (_, Effect::Change { database, key, record }) => {
+                        let key = Key { database, name: Bytes::copy_from_slice(key) };
+                        let change = Change { key, record: Bytes::copy_from_slice(record) };
+                        self.cache.set(&change, number, &mut self.pins);
+                        self.storing.add(self.first_batch, change);
+                    }
+                    (Some(sender), effect) => {
+                        self.senders.inherit(sender, effect, (number, now_ms), &mut self.pins);
+                    }
+                    (None, _) => return Err(UnreadableJournal),
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the cache, unless it has changes that are in no batch.
+    pub fn retire(self) -> Option<Retained> {
+        self.open
+            .body()
+            .is_empty()
+            .then(|| Retained(self.cache, self.replication.journal().position()))
+    }
+
+    pub fn ballot(&self) -> Ballot {
+        self.replication.ballot()
+    }
+
+    pub fn journal(&self) -> &Journal {
+        self.replication.journal()
+    }
+
+    /// Returns when a majority last confirmed the ballot.
+    pub fn confirmed_ms(&self) -> u64 {
+        self.confirmed.1
+    }
+
+    pub fn stats(&self) -> LeaderStats {
+        LeaderStats {
+            journal_bytes: self.journal().bytes(),
+            unstored_keys: self.cache.unstored(),
+            cached_keys: self.cache.len(),
+            cached_bytes: self.cache.bytes(),
+            waiting_requests: self.waiting.len(),
+        }
+    }
+
+    pub fn count(&mut self, from: NodeId, ack: &Ack) {
+        self.replication.count(from, ack);
+    }
+
+    pub fn stored(&mut self, ticket: Ticket, change: Change, is_stored: bool) {
+        self.storing.finish(ticket, &change);
+        if is_stored {
+            self.cache.mark_stored(&change, &mut self.pins);
+        } else if self.cache.is_unstored(&change) {
+            self.storing.make_due(ticket.since, change);
+        } else {
+            // A later change has to be stored in its place.
+            self.settling.iter_mut().for_each(|waiter| waiter.batch = self.pins.open());
+        }
+    }
+
+    /// Adds a key's new record to the open batch.
+    fn record(&mut self, change: Change) {
+        let (Key { database, name }, batch) = (&change.key, self.pins.open());
+        self.open.push(&Effect::Change { database: *database, key: name, record: &change.record });
+        let key = self.cache.set(&change, batch, &mut self.pins);
+        self.waiting.cancel_load(&key);
+        self.storing.add(batch, Change { key, ..change });
+    }
+
+    fn seal(&mut self, host: &impl Host) {
+        let first = self.pins.seal(self.open.body().len(), host.now_ms());
+        self.replication.propose(first, self.version, self.time_ms, self.open.body());
+        self.open.clear();
+    }
+
+    pub fn tick(&mut self, host: &impl Host, stores: &mut Vec<Store>) {
+        self.refuse_overdue(host);
+        self.carry_forward(host);
+        self.storing.check_generation(host.generation(), &mut self.replication);
+        stores.extend(self.storing.take(self.ballot().round, host.generation()));
+        if self.pins.is_worth_trimming(host.now_ms()) {
+            self.seal(host);
+        }
+    }
+
+    pub fn poll<T>(&mut self, host: &impl Host, journal: &mut Outbox, out: &mut Output<T>) {
+        let (committed, confirmed) =
+            (self.replication.committed(), self.replication.confirmed(None));
+        if confirmed > self.confirmed.0 {
+            self.confirmed = (confirmed, host.now_ms());
+        }
+        self.storing.advance(committed, confirmed);
+        self.senders.release(self.me, &self.replication, &mut out.messages);
+        self.pins.advance();
+        self.run_ready(host);
+        self.answer_settled(host);
+        self.cache.evict(self.limits.cache_bytes, |key| self.waiting.wants(key));
+        out.loads.extend(self.waiting.take_loads());
+        if !self.open.body().is_empty() {
+            self.seal(host);
+        }
+        self.replication.send(host.now_ms(), journal);
+        // Refusals wait for nothing.
+        self.senders.release(self.me, &self.replication, &mut out.messages);
+    }
+}

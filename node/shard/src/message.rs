@@ -1,0 +1,170 @@
+//! The messages between the members of a shard. Any may be lost, late or repeated.
+//!
+//! The order of variants and fields is the wire format.
+
+use bytes::Bytes;
+use kvasir_core::id::NodeId;
+use kvasir_core::version::Ballot;
+use kvasir_journal::effects::SenderId;
+use serde::{Deserialize, Serialize};
+
+/// The request that is answered once the owners have all earlier changes.
+pub const SETTLE: Bytes = Bytes::new();
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Message {
+    Journal(kvasir_journal::Message),
+    Run(Run),
+    Done(Done),
+    /// The leader is alive, or a candidate that does not yet `serve`.
+    Heartbeat {
+        ballot: Ballot,
+        serves: bool,
+    },
+    /// The leader has stopped, so nobody should wait for its silence.
+    Resigned,
+    /// Asks for [`Self::Leads`].
+    Who,
+    Leads {
+        node: NodeId,
+        ballot: Ballot,
+    },
+    /// The leader knows a life of this sender that is not below its current one.
+    Obsolete {
+        sender: SenderId,
+        life: u64,
+    },
+    /// For a node that the sender cannot reach, or from one. Holds a `Run` or a `Done`.
+    Relay {
+        from: NodeId,
+        to: NodeId,
+        message: Relayed,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Relayed {
+    Run(Run),
+    Done(Done),
+}
+
+/// Copies of requests, for the leader with this ballot and no other.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Run {
+    pub ballot: Ballot,
+    pub sender: SenderId,
+    /// Rises with each of the sender's messages.
+    pub copy: u64,
+    /// The sender has finished all requests with a lower number.
+    pub floor: u64,
+    /// Whether the sender is an acceptor that can confirm the ballot itself.
+    pub votes: bool,
+    /// Each request with its number.
+    pub requests: Vec<(u64, Bytes)>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Done {
+    pub ballot: Ballot,
+    pub sender: SenderId,
+    pub replies: Vec<Reply>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Reply {
+    pub number: u64,
+    /// The copy that is answered.
+    pub copy: u64,
+    pub verdict: Verdict,
+    /// How long the request waited for loads.
+    pub load_ms: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verdict {
+    /// The request's changes are committed. The reply is empty if it was not kept.
+    Wrote(Bytes),
+    /// This copy changed nothing. If it `needs_vote`, the sender must still confirm the ballot.
+    Read { reply: Bytes, needs_vote: bool },
+    /// This copy and all earlier ones had no effect.
+    Refused(Refusal),
+}
+
+/// Why a request was not run.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+pub enum Refusal {
+    #[error("too many requests are waiting at the leader")]
+    Overloaded,
+    #[error("no leader was reached: a majority of the journal's nodes may be down")]
+    NoLeader,
+    #[error("a key could not be read: {0}")]
+    Unreadable(String),
+    #[error("a majority of a key's owners is not storing writes")]
+    Unwritable,
+    #[error("the disks of a key's owners are full")]
+    DiskFull,
+    #[error("the request reads more than {0} bytes, half of redis.collection_cache_bytes")]
+    ReadsTooMuch(usize),
+    #[error("the request writes more than {0} bytes")]
+    WritesTooMuch(usize),
+    #[error("the reply would exceed {0} bytes")]
+    ReplyTooLarge(usize),
+    #[error("the leader does not understand the request")]
+    Malformed,
+}
+
+impl Refusal {
+    /// Whether only a smaller request can succeed.
+    pub fn is_for_size(&self) -> bool {
+        matches!(self, Self::ReadsTooMuch(_) | Self::WritesTooMuch(_) | Self::ReplyTooLarge(_))
+    }
+}
+
+impl Message {
+    /// Returns about the size of what it carries.
+    pub fn bytes(&self) -> usize {
+        use kvasir_journal::Message::{Append, Promise};
+        match self {
+            Self::Journal(Append(append)) => append.batches.len(),
+            Self::Journal(Promise { journal, .. }) => journal.len(),
+            Self::Run(run) | Self::Relay { message: Relayed::Run(run), .. } => {
+                run.requests.iter().map(|(_, request)| request.len()).sum()
+            }
+            Self::Done(done) | Self::Relay { message: Relayed::Done(done), .. } => {
+                done.replies.iter().map(Reply::bytes).sum()
+            }
+            _ => 0,
+        }
+    }
+}
+
+impl Reply {
+    pub fn bytes(&self) -> usize {
+        match &self.verdict {
+            Verdict::Wrote(reply) | Verdict::Read { reply, .. } => reply.len(),
+            Verdict::Refused(_) => 0,
+        }
+    }
+}
+
+/// A message takes no further request or reply beyond this size.
+const MESSAGE_BYTES: usize = 1 << 20;
+
+/// Splits items into the contents of messages.
+pub(crate) fn chunks<T>(items: Vec<T>, bytes: impl Fn(&T) -> usize) -> Vec<Vec<T>> {
+    if items.iter().map(&bytes).sum::<usize>() <= MESSAGE_BYTES {
+        return vec![items];
+    }
+    let (mut chunks, mut size) = (Vec::<Vec<T>>::new(), 0);
+    for item in items {
+        size += bytes(&item);
+        match chunks.last_mut().filter(|_| size <= MESSAGE_BYTES) {
+            Some(last) => last.push(item),
+            None => {
+                size = bytes(&item);
+                chunks.push(vec![item]);
+            }
+        }
+    }
+    chunks
+}

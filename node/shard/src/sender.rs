@@ -1,0 +1,236 @@
+//! Takes a node's requests to the leader, and repeats them until they are answered or too old.
+//!
+//! A copy is addressed to one ballot, and the sender never returns to a lower one. Receipts make a
+//! write take effect once. A reply that shows no effect counts only for a request's latest copy,
+//! since that may still have one.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use kvasir_core::id::NodeId;
+use kvasir_core::version::Ballot;
+use kvasir_journal::effects::SenderId;
+use kvasir_journal::planted::{Bug, is_planted};
+use kvasir_journal::{Acceptor, Acceptors};
+
+use crate::host::{Failure, Output, RequestResult, Waited};
+use crate::message::{Done, Message, Refusal, Relayed, Run, Verdict, chunks};
+
+/// Clients repeat a request after five seconds of silence, so the sender gives up well before.
+const GIVE_UP_MS: u64 = 2_500;
+/// A request is repeated after this long, and a further millisecond for each of these many bytes.
+const RESEND_MS: u64 = 400;
+const RESEND_BYTES_PER_MS: usize = 8 << 10;
+/// While the leader is unknown or silent for this long, the acceptors are asked for it as often.
+const ASK_MS: u64 = 60;
+/// A leader that answers nothing for this long is addressed through an acceptor, for a while.
+const RELAY_AFTER_MS: u64 = 2 * RESEND_MS;
+const RELAY_MS: u64 = 10_000;
+
+struct Pending<T> {
+    client: T,
+    request: Bytes,
+    may_write: bool,
+    arrived_ms: u64,
+    /// The latest copy, or 0 if none was sent.
+    copy: u64,
+    sent_ms: u64,
+}
+
+pub(crate) struct Sender<T> {
+    id: SenderId,
+    leader: Option<(NodeId, Ballot)>,
+    /// An acceptor that passes messages on to the leader, and until when.
+    relay: Option<(NodeId, u64)>,
+    pending: BTreeMap<u64, Pending<T>>,
+    unsent: VecDeque<u64>,
+    last_number: u64,
+    last_copy: u64,
+    /// The floor that the leader was told.
+    told: u64,
+    /// Since when requests have been pending without any reply.
+    unanswered_ms: u64,
+    asked_ms: Option<u64>,
+}
+
+impl<T> Sender<T> {
+    pub fn new(id: SenderId) -> Self {
+        let (leader, relay, pending, unsent, asked_ms) = Default::default();
+        let [last_number, last_copy, told, unanswered_ms] = [0; 4];
+        Self {
+            id,
+            leader,
+            relay,
+            pending,
+            unsent,
+            last_number,
+            last_copy,
+            told,
+            unanswered_ms,
+            asked_ms,
+        }
+    }
+
+    pub fn leader(&self) -> Option<(NodeId, Ballot)> {
+        self.leader
+    }
+
+    pub fn submit(&mut self, client: T, request: Bytes, may_write: bool, arrived_ms: u64) {
+        if self.pending.is_empty() {
+            self.unanswered_ms = arrived_ms;
+        }
+        self.last_number += 1;
+        let pending = Pending { client, request, may_write, arrived_ms, copy: 0, sent_ms: 0 };
+        self.pending.insert(self.last_number, pending);
+        self.unsent.push_back(self.last_number);
+    }
+
+    /// Notes that `node` serves under this ballot. `witness` has said so.
+    pub fn learn(&mut self, (node, ballot): (NodeId, Ballot), witness: NodeId, now_ms: u64) {
+        let known = self.leader.map(|(_, known)| known);
+        if known < Some(ballot) {
+            (self.leader, self.relay, self.told) = (Some((node, ballot)), None, 0);
+            self.unanswered_ms = now_ms;
+        } else if known == Some(ballot)
+            && ![node, self.id.node].contains(&witness)
+            && !self.pending.is_empty()
+            && now_ms >= self.unanswered_ms + RELAY_AFTER_MS
+        {
+            (self.relay, self.unanswered_ms) = (Some((witness, now_ms + RELAY_MS)), now_ms);
+        } else {
+            return;
+        }
+        self.unsent = self.pending.keys().copied().collect();
+    }
+
+    /// Starts a life above `life`. The requests of this one can no longer be repeated.
+    pub fn renew(&mut self, sender: SenderId, life: u64, out: &mut Output<T>) {
+        if sender == self.id {
+            self.id.life = life + 1;
+            let sent = self.pending.extract_if(.., |_, one| one.copy > 0 && one.may_write);
+            out.answers.extend(sent.map(|(_, one)| one.answer(Err(Failure::Unknown), 0)));
+            self.unsent = self.pending.keys().copied().collect();
+        }
+    }
+
+    pub fn receive(&mut self, done: Done, acceptor: &Acceptor, now_ms: u64, out: &mut Output<T>) {
+        if done.sender != self.id {
+            return;
+        }
+        self.unanswered_ms = now_ms;
+        let votes = votes_for(acceptor, done.ballot);
+        for reply in done.replies {
+            let Some(pending) = self.pending.get(&reply.number) else { continue };
+            let is_final = reply.copy == pending.copy || !pending.may_write;
+            let result = match reply.verdict {
+                Verdict::Wrote(kept) if kept.is_empty() => Err(Failure::ReplyLost),
+                Verdict::Wrote(kept) => Ok(kept),
+                _ if !is_final => continue,
+                Verdict::Read { needs_vote: true, .. } if !votes => {
+                    self.unsent.push_back(reply.number);
+                    continue;
+                }
+                Verdict::Read { reply, .. } => Ok(reply),
+                Verdict::Refused(refusal) => Err(Failure::Refused(refusal)),
+            };
+            let finished = self.pending.remove(&reply.number);
+            out.answers.extend(finished.map(|one| one.answer(result, reply.load_ms)));
+        }
+    }
+
+    /// Gives up old requests, repeats unanswered ones, and looks for the leader.
+    pub fn tick(&mut self, acceptors: &Acceptors, now_ms: u64, out: &mut Output<T>) {
+        for (_, old) in self.pending.extract_if(.., |_, one| one.is_too_old(now_ms)) {
+            let failure = match old.may_write && old.copy > 0 {
+                true => Failure::Unknown,
+                false => Failure::Refused(Refusal::NoLeader),
+            };
+            out.answers.push(old.answer(Err(failure), 0));
+        }
+        self.relay.take_if(|(_, until_ms)| now_ms >= *until_ms);
+        self.unsent.extend(self.overdue(now_ms));
+        if !self.pending.is_empty() && now_ms >= self.unanswered_ms + ASK_MS {
+            self.ask(acceptors, now_ms, out);
+        }
+    }
+
+    fn overdue(&self, now_ms: u64) -> Vec<u64> {
+        let is_overdue = |one: &Pending<T>| {
+            let transfer_ms = (one.request.len() / RESEND_BYTES_PER_MS) as u64;
+            one.copy > 0 && now_ms >= one.sent_ms + RESEND_MS + transfer_ms
+        };
+        self.pending.iter().filter(|(_, one)| is_overdue(one)).map(|(number, _)| *number).collect()
+    }
+
+    fn ask(&mut self, acceptors: &Acceptors, now_ms: u64, out: &mut Output<T>) {
+        if self.asked_ms.is_none_or(|asked_ms| now_ms >= asked_ms + ASK_MS) {
+            self.asked_ms = Some(now_ms);
+            out.messages.extend(acceptors.writers().iter().map(|node| (*node, Message::Who)));
+        }
+    }
+
+    /// Sends the copies that are due. At a tick, it also tells the leader of a new floor alone.
+    pub fn send(&mut self, context: SendContext<'_>, out: &mut Output<T>) {
+        let SendContext { acceptors, acceptor, now_ms, is_tick } = context;
+        let Some((leader, ballot)) = self.leader else {
+            self.unsent.retain(|number| self.pending.contains_key(number));
+            if !self.unsent.is_empty() {
+                self.ask(acceptors, now_ms, out);
+            }
+            return;
+        };
+        let floor = self.pending.keys().next().map_or(self.last_number + 1, |first| *first);
+        if self.unsent.is_empty() && !(is_tick && floor > self.told.max(1)) {
+            return;
+        }
+        let sent_before = self.last_copy;
+        let is_due =
+            |number: &u64| self.pending.get(number).is_some_and(|one| !one.is_too_old(now_ms));
+        let due = Vec::from_iter(self.unsent.drain(..).filter(is_due));
+        for numbers in chunks(due, |number| self.pending[number].request.len()) {
+            self.last_copy += 1;
+            let copy = |number| {
+                let one = self.pending.get_mut(&number).filter(|one| one.copy <= sent_before)?;
+                (one.copy, one.sent_ms) = (self.last_copy, now_ms);
+                Some((number, one.request.clone()))
+            };
+            let requests = numbers.into_iter().filter_map(copy).collect();
+            let (sender, votes) = (self.id, votes_for(acceptor, ballot));
+            let run = Run { ballot, sender, copy: self.last_copy, floor, votes, requests };
+            out.messages.push(match self.relay {
+                None => (leader, Message::Run(run)),
+                Some((relay, _)) => {
+                    let message = Relayed::Run(run);
+                    (relay, Message::Relay { from: sender.node, to: leader, message })
+                }
+            });
+        }
+        self.told = floor;
+    }
+}
+
+fn votes_for(acceptor: &Acceptor, ballot: Ballot) -> bool {
+    acceptor.confirms(ballot) || is_planted(Bug::NoSenderVote)
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct SendContext<'a> {
+    pub acceptors: &'a Acceptors,
+    pub acceptor: &'a Acceptor,
+    pub now_ms: u64,
+    pub is_tick: bool,
+}
+
+impl<T> Pending<T> {
+    fn is_too_old(&self, now_ms: u64) -> bool {
+        now_ms >= self.arrived_ms + GIVE_UP_MS
+    }
+
+    fn answer(self, result: Result<Bytes, Failure>, load_ms: u64) -> (T, RequestResult) {
+        let leader_ms = match self.copy {
+            0 => GIVE_UP_MS,
+            _ => self.sent_ms.saturating_sub(self.arrived_ms),
+        };
+        (self.client, RequestResult { result, waited: Waited { leader_ms, load_ms } })
+    }
+}

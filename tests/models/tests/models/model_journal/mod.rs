@@ -1,0 +1,124 @@
+//! The journal of one shard: a random search over histories of five real [`kvasir_shard::Member`]s.
+//!
+//! The members run real requests on two keys. The model supplies what is around them: a network that
+//! loses, delays and repeats messages, disks that lose what is unsynced, pauses, wrong clocks, the
+//! owners' loads and stores, repair and reclaim. The journal and the keys share one partition, which
+//! is moved, rebuilt after a rollback, resized, cleared and recovered by the rules of
+//! `kvasir_core::ring::moves`.
+//!
+//! Every history must be strictly serializable, and once the faults end, every node must serve.
+
+mod clients;
+mod faults;
+mod node;
+mod owners;
+mod partition;
+mod world;
+
+use kvasir_journal::planted::{Bug, plant};
+
+use world::World;
+
+/// A weakened rule, of the members or of the node around them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Weakness {
+    Planted(Bug),
+    /// A restarted acceptor has forgotten its promise.
+    ForgetPromise,
+    /// A key is loaded from one owner.
+    LoadOne,
+    /// A change counts as stored once one owner has it.
+    StoreOne,
+    /// An acceptor keeps the journal that it has in memory under a new routing version.
+    NoReload,
+    /// A volume that was rolled back votes as before.
+    TrustRollback,
+    /// A clear is answered once a majority is fenced, without settling the shard.
+    ClearUnsettled,
+}
+
+fn run(seed: u64, weakness: Option<Weakness>) -> Result<World, String> {
+    plant(if let Some(Weakness::Planted(bug)) = weakness { Some(bug) } else { None });
+    let mut world = World::new(seed, weakness);
+    world.run();
+    plant(None);
+    world.check().map(|()| world)
+}
+
+fn check(seeds: std::ops::Range<u64>) {
+    let mut seen = std::collections::BTreeMap::<&str, usize>::new();
+    for seed in seeds {
+        let world = run(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        world.seen.iter().for_each(|(event, count)| *seen.entry(event).or_default() += count);
+    }
+    println!("{seen:?}");
+    for event in world::EVENTS {
+        assert!(seen.contains_key(event), "no history has: {event}");
+    }
+}
+
+#[test]
+fn histories_are_strictly_serializable() {
+    check(0..60);
+}
+
+#[test]
+#[ignore = "slow: tests/run slow"]
+fn many_histories_are_strictly_serializable() {
+    let first = std::env::var("KVASIR_FIRST_SEED").map_or(60, |seed| seed.parse().unwrap());
+    check(first..first + 5_000);
+}
+
+fn refute(weakness: Weakness) {
+    let is_wrong = |seed: &u64| {
+        run(*seed, Some(weakness))
+            .is_err_and(|violation| violation.starts_with(world::WRONG_RESULT))
+            && run(*seed, None).is_ok()
+    };
+    let seed = (0..5_000).find(is_wrong).expect("no history shows that the rule is needed");
+    println!("{weakness:?}: seed {seed}");
+}
+
+macro_rules! refuted {
+    ($($name:ident: $weakness:expr,)*) => {
+        mod refutes {
+            use super::Bug::*;
+            use super::Weakness::*;
+            $(
+                #[test]
+                #[ignore = "slow: tests/run slow"]
+                fn $name() {
+                    super::refute($weakness);
+                }
+            )*
+        }
+    };
+}
+
+refuted! {
+    accepting_below_a_promise: Planted(IgnorePromise),
+    serving_an_old_routing_version: Planted(IgnoreVersion),
+    acknowledging_before_the_sync: Planted(AckUnsynced),
+    keeping_the_own_journal: Planted(OwnJournal),
+    replying_before_the_commit: Planted(ReplyEarly),
+    reading_uncommitted_changes: Planted(DirtyRead),
+    reading_without_a_confirmation: Planted(NoConfirmation),
+    reading_without_the_vote_of_the_sender: Planted(NoSenderVote),
+    journal_without_receipts: Planted(NoReceipts),
+    running_a_copy_for_another_ballot: Planted(AnyBallot),
+    running_an_old_copy: Planted(OldCopy),
+    storing_before_the_commit: Planted(StoreEarly),
+    trimming_before_the_store: Planted(TrimEarly),
+    evicting_before_the_store: Planted(EvictEarly),
+    counting_a_late_load: Planted(LateLoad),
+    expiring_without_a_change: Planted(SilentExpiry),
+    storing_with_a_fresh_generation: Planted(FreshGeneration),
+    keeping_an_outdated_cache: Planted(KeepCache),
+    continuing_the_versions_after_a_loss: Planted(LowVersions),
+    forgetting_a_promise: ForgetPromise,
+    loading_from_one_owner: LoadOne,
+    storing_on_one_owner: StoreOne,
+    voting_without_a_reload: NoReload,
+    voting_after_a_rollback: TrustRollback,
+    clearing_without_settling: ClearUnsettled,
+}

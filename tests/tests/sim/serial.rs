@@ -1,0 +1,278 @@
+//! Redis databases of mode `serial`, on whole nodes. `model_journal` checks the protocol itself.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use hyper::Method;
+use kvasir::planted::Planted;
+use kvasir_storage::disk::memory::Crash;
+use kvasir_tests::sim::run;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::sim::database::{Database, reply_text, sleep_secs};
+
+const SERIAL: &str = "redis.serial_by_default=true";
+
+async fn cluster(seed: u64, size: (usize, usize), settings: &[&str]) -> Database {
+    Database::new(seed, size, &[&[SERIAL], settings].concat(), Planted::default()).await
+}
+
+fn commands(script: &str) -> Vec<Vec<Bytes>> {
+    let words = |line: &str| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
+    script.split("; ").map(words).collect()
+}
+
+/// Sends commands that are separated by semicolons, and joins their replies likewise.
+async fn script(db: &Database, host: usize, script: &str) -> String {
+    db.pipeline(host, &Vec::from_iter(script.split("; ").map(str::to_owned))).await.join("; ")
+}
+
+async fn leader(db: &Database) -> usize {
+    let mut leaders = Vec::new();
+    for host in (0..db.servers().len()).filter(|host| db.is_running(*host)) {
+        leaders.extend((db.metric(host, "kvasir_journal_leader").await == 1.0).then_some(host));
+    }
+    assert_eq!(leaders.len(), 1, "{leaders:?}");
+    leaders[0]
+}
+
+/// Clients that each increment two keys in one transaction, again and again.
+#[derive(Default)]
+struct Load {
+    numbers: RefCell<Vec<u64>>,
+    errors: RefCell<Vec<String>>,
+    longest: Cell<Duration>,
+    clients: RefCell<Vec<tokio::task::JoinHandle<()>>>,
+    is_over: Cell<bool>,
+}
+
+impl Load {
+    fn start(db: &Database, hosts: impl IntoIterator<Item = usize>) -> Rc<Self> {
+        let load = Rc::new(Self::default());
+        for host in hosts {
+            let (client, own) = (db.redis_client(Duration::from_secs(10)), load.clone());
+            let transaction = commands("MULTI; INCR a; INCR b; EXEC");
+            load.clients.borrow_mut().push(tokio::task::spawn_local(async move {
+                while !own.is_over.get() {
+                    let since = Instant::now();
+                    let replies = client.send(&format!("n{host}:6379"), &transaction).await;
+                    own.longest.set(own.longest.get().max(since.elapsed()));
+                    own.record(
+                        replies
+                            .map_or_else(|error| format!("{error:?}"), |all| reply_text(&all[3])),
+                    );
+                    sleep(Duration::from_millis(20)).await;
+                }
+            }));
+        }
+        load
+    }
+
+    fn record(&self, reply: String) {
+        match reply.split_once(' ').and_then(|(a, b)| a.parse().ok().zip(b.parse::<u64>().ok())) {
+            Some((a, b)) => {
+                assert_eq!(a, b, "half of a transaction");
+                self.numbers.borrow_mut().push(a);
+            }
+            None => self.errors.borrow_mut().push(reply),
+        }
+    }
+
+    /// Returns the highest number, and the errors. No number may have been returned twice.
+    async fn stop(&self) -> (u64, Vec<String>) {
+        self.is_over.set(true);
+        for client in self.clients.take() {
+            client.await.expect("the client saw whole transactions");
+        }
+        let numbers = BTreeSet::from_iter(self.numbers.borrow().iter().copied());
+        assert_eq!(numbers.len(), self.numbers.borrow().len(), "a number was returned twice");
+        (*numbers.last().expect("some succeeded"), self.errors.take())
+    }
+
+    /// Checks that every request has succeeded, and has taken effect once.
+    async fn stop_without_errors(&self, db: &Database, host: usize) {
+        let (highest, errors) = self.stop().await;
+        assert_eq!((highest, errors), (self.numbers.borrow().len() as u64, Vec::new()));
+        assert_eq!(db.command(host, "MGET a b").await, format!("{highest} {highest}"));
+    }
+}
+
+#[test]
+fn commands_on_several_keys_and_databases_are_one_step() {
+    run(async {
+        let db = cluster(1, (3, 3), &[]).await;
+        for (host, commands, replies) in [
+            (0, "MSETNX a 1 b 2; MSETNX b 3 c 3; MGET a b c", "1; 0; 1 2 "),
+            (1, "RENAME a c; COPY c a DB 1; EXISTS a c; DBSIZE", "OK; 1; 1; 2"),
+            (
+                2,
+                "MULTI; INCR b; SELECT 1; INCR a; EXEC; GET a",
+                "OK; QUEUED; QUEUED; QUEUED; 3 OK 2; 2",
+            ),
+            (0, "WATCH b c; MULTI; DEL b; EXEC", "OK; OK; QUEUED; 1"),
+            (1, "WATCH b c; SET b 5; MULTI; DEL c; EXEC; GET c", "OK; OK; OK; QUEUED; ; 1"),
+            (
+                2,
+                "MULTI; SET d 1; FLUSHDB; SET e 1; EXEC; KEYS *",
+                "OK; QUEUED; QUEUED; QUEUED; OK OK OK; e",
+            ),
+            (
+                0,
+                "SET t 1 PX 500; SET text x; INCR text; GET t",
+                "OK; OK; -ERR value is not an integer or out of range; 1",
+            ),
+        ] {
+            assert_eq!(script(&db, host, commands).await, replies, "{commands}");
+        }
+        sleep_secs(1).await;
+        assert_eq!(script(&db, 1, "GET t; SELECT 1; GET a").await, "; OK; 2");
+    });
+}
+
+#[test]
+fn what_would_bypass_the_leader_is_refused() {
+    run(async {
+        let db = cluster(2, (3, 3), &[]).await;
+        db.json(0, Method::PUT, "/v1/buckets/redis-2", r#"{"mode": "redis"}"#).await;
+        sleep_secs(3).await;
+        assert_eq!(db.command(0, "SET key 1").await, "OK");
+        for commands in
+            ["HSET key a 1", "EVAL return(1) 1 key", "COPY key key DB 2", "MULTI; SELECT 2"]
+        {
+            let reply = script(&db, 0, commands).await;
+            assert!(reply.contains("-ERR") && reply.contains("serial"), "{commands}: {reply}");
+        }
+        for method in [Method::GET, Method::PUT, Method::DELETE] {
+            assert_eq!(db.http(1, method, "/v1/kv/redis-0/key", "").await.status, 400);
+        }
+        let other = db.http(0, Method::PUT, "/v1/buckets/other", r#"{"mode": "serial"}"#).await;
+        assert!(other.text().contains("only for the buckets redis-0"), "{}", other.text());
+        assert_eq!(script(&db, 2, "GET key; SELECT 2; HSET key a 1").await, "1; OK; 1");
+    });
+}
+
+#[test]
+fn loss_of_the_leader_fails_and_repeats_no_request_of_other_nodes() {
+    for (fault, pause_max_ms) in [("kill", 200), ("freeze", 400), ("stop", 200), ("cut off", 400)] {
+        run(async {
+            let mut db = cluster(3, (5, 5), &[]).await;
+            let old = leader(&db).await;
+            let others = Vec::from_iter((0..5).filter(|host| *host != old));
+            let load = Load::start(&db, others.clone());
+            sleep_secs(1).await;
+            match fault {
+                "kill" => db.crash(old, Crash::DropAll).await,
+                "freeze" => db.pause(old, true),
+                "stop" => db.drain(old),
+                _ => db.split(&[old]),
+            }
+            sleep_secs(2).await;
+            db.pause(old, false);
+            db.heal();
+            sleep_secs(1).await;
+            load.stop_without_errors(&db, others[0]).await;
+            assert!(load.longest.get().as_millis() < pause_max_ms, "{fault}: {:?}", load.longest);
+        });
+    }
+}
+
+#[test]
+fn node_that_cannot_reach_the_leader_is_served_through_another() {
+    run(async {
+        let db = cluster(4, (3, 3), &[]).await;
+        let old = leader(&db).await;
+        let host = (old + 1) % 3;
+        db.cut_only([(old, host), (host, old)].into());
+        let load = Load::start(&db, 0..3);
+        sleep_secs(4).await;
+        load.stop_without_errors(&db, old).await;
+        assert_eq!(leader(&db).await, old);
+    });
+}
+
+#[test]
+fn minority_returns_errors_and_never_nil() {
+    run(async {
+        let db = cluster(5, (3, 3), &[]).await;
+        assert_eq!(db.command(0, "SET key 1").await, "OK");
+        let old = leader(&db).await;
+        db.split(&[old]);
+        sleep_secs(1).await;
+        assert_eq!(db.command((old + 1) % 3, "SET key 2").await, "OK");
+        for command in ["GET key", "GET other", "SET key 3"] {
+            let reply = db.command(old, command).await;
+            assert!(reply.starts_with('-'), "{command}: {reply}");
+        }
+        db.heal();
+        sleep_secs(20).await;
+        assert_eq!(db.command(old, "GET key").await, "2");
+    });
+}
+
+#[test]
+fn crash_of_all_nodes_loses_no_acknowledged_request_and_halves_none() {
+    run(async {
+        let mut db = cluster(6, (5, 5), &[]).await;
+        for round in 0..3 {
+            let load = Load::start(&db, 0..5);
+            sleep(Duration::from_millis(500 + 7 * round)).await;
+            for host in 0..5 {
+                db.crash(host, Crash::DropAll).await;
+            }
+            let (highest, _) = load.stop().await;
+            (0..5).for_each(|host| db.start(host));
+            sleep_secs(10).await;
+            let values = db.command(0, "MGET a b").await;
+            let (a, b) = values.split_once(' ').expect("two values");
+            assert!(a == b && a.parse::<u64>().is_ok_and(|a| a >= highest), "{values}, {highest}");
+        }
+    });
+}
+
+#[test]
+fn journal_and_keys_move_to_other_nodes_under_load() {
+    run(async {
+        let db = cluster(7, (6, 3), &["redis.collection_cache_bytes=4KiB"]).await;
+        db.for_each_number(0, 200, "SET key# #").await;
+        for (kind, hosts, client) in [("join", 3..6, 0), ("leave", 0..3, 5)] {
+            let load = Load::start(&db, [client]);
+            for host in hosts {
+                let node = db.node_id(host).await;
+                db.run_operation(
+                    client,
+                    json!({ "id": format!("{kind}{host}"), "kind": kind, "node": node }),
+                )
+                .await;
+            }
+            load.stop_without_errors(&db, client).await;
+            assert_eq!(db.command(client, "DEL a b").await, "2");
+        }
+        assert!(leader(&db).await >= 3);
+        let expected = Vec::from_iter((0..200).map(|number| number.to_string()));
+        assert_eq!(db.for_each_number(4, 200, "GET key#").await, expected);
+    });
+}
+
+#[test]
+fn owner_that_was_down_catches_up_and_tombstones_are_erased() {
+    run(async {
+        let fast = ["reclaim.generation=10s", "reclaim.min_age=5s", "reclaim.pause=2s"];
+        let mut db = cluster(8, (3, 3), &fast).await;
+        db.for_each_number(0, 20, "SET key# 1").await;
+        db.crash(2, Crash::DropAll).await;
+        db.for_each_number(0, 20, "DEL key#").await;
+        assert_eq!(
+            script(&db, 0, "SET kept 1; SET expired 1 PX 1; DBSIZE").await.get(..6),
+            Some("OK; OK")
+        );
+        db.start(2);
+        sleep_secs(120).await;
+        assert_eq!(db.erased(), 3 * 20, "only the leader removes an expired key");
+        assert_eq!(script(&db, 2, "KEYS *; GET key0").await, "kept; ");
+        assert!(db.replica(2, "redis-0", "kept").await.expect("it runs").found);
+    });
+}
