@@ -93,6 +93,9 @@ redis:
   # Maximum total size of the messages that wait for one subscriber. Beyond it, the subscriber is
   # disconnected.
   subscriber_max_bytes: 32MiB
+  # For test clusters: a database that is created by its first command gets the mode `serial`
+  # instead of `redis`. Use the same value on all nodes.
+  serial_by_default: false
 
 # Traffic between nodes.
 peer:

@@ -2,7 +2,7 @@
 //!
 //! Space that is merely left free can be taken by another program, so the reserve is held in a file
 //! that has a header and no other content. A write that finds the disk full shrinks that file and
-//! is repeated. The file grows back as soon as another one is removed.
+//! is repeated. The file takes back at once what the write leaves, and what a removed file frees.
 //!
 //! Each kind of write may go only so far (`Purpose`). The log thus leaves room for the flush and
 //! the rewrite that free space, and those leave room for the small files. The caller must stop
@@ -23,8 +23,10 @@ pub const FILE: &str = "reserve";
 const HEADER: &[u8] = b"KVRSRV\0\nKvasir releases this space when the disk is full.\n";
 /// The reserve is at most the volume's size divided by this.
 const VOLUME_DIVISOR: u64 = 8;
-/// The reserve is released in this many steps, so that a table does not sync it for each block.
+/// A write is repeated at most this often, and gets at most this part of the reserve beyond its size.
 const STEPS: u64 = 64;
+/// What a write first gets beyond its size, for the file system's own needs. It doubles with each try.
+const SLACK_BYTES: u64 = 4 << 10;
 /// A quarter of the reserve is only for small files, up to this size.
 const SMALL_FILES_MAX_BYTES: u64 = 4 << 20;
 
@@ -244,10 +246,11 @@ impl Shared {
     }
 
     /// Releases space for a write of `bytes`. Returns false if `purpose` has used up its part.
-    fn release(&self, purpose: Purpose, bytes: u64) -> bool {
+    fn release(&self, purpose: Purpose, bytes: u64, slack: u64) -> bool {
         self.is_drawn_on.store(true, Relaxed);
         self.change(|reserve| {
-            let step = (bytes + reserve.target.div_ceil(STEPS)).min(reserve.available(purpose));
+            let step = bytes + slack.min(reserve.target.div_ceil(STEPS));
+            let step = step.min(reserve.available(purpose));
             let left = reserve.held.unwrap_or(0) - step;
             let is_released = step > 0 && self.shrink(reserve, left).is_ok();
             if is_released && purpose == Purpose::Table {
@@ -266,13 +269,36 @@ impl Shared {
         let is_full = |error: &io::Error| {
             matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
         };
-        for _ in 0..STEPS {
+        let mut tries = 0;
+        let result = loop {
+            let slack = SLACK_BYTES << tries.min(u32::BITS.into());
             match write() {
-                Err(error) if is_full(&error) && self.release(purpose, bytes as u64) => {}
-                done => return done,
+                Err(error)
+                    if tries < STEPS
+                        && is_full(&error)
+                        && self.release(purpose, bytes as u64, slack) =>
+                {
+                    tries += 1;
+                }
+                done => break done,
             }
+        };
+        if tries > 0 {
+            self.take_back_slack(purpose);
         }
-        write()
+        result
+    }
+
+    /// A program that keeps writing would otherwise get what each write leaves, and so all of it.
+    fn take_back_slack(&self, purpose: Purpose) {
+        self.change(|reserve| {
+            let missing = reserve.missing();
+            self.grow(reserve);
+            if purpose == Purpose::Table {
+                let regained = missing.saturating_sub(reserve.missing());
+                reserve.lent_to_tables = reserve.lent_to_tables.saturating_sub(regained);
+            }
+        });
     }
 }
 
@@ -440,6 +466,17 @@ mod tests {
             disk.use_up_space();
         }
         assert!(volume.reserved_bytes() > RESERVE - 6_000);
+    }
+
+    #[test]
+    fn program_that_keeps_writing_gets_nothing_of_what_a_log_draws() {
+        let (disk, volume) = full_volume();
+        let mut log = volume.create(Path::new("d/log/a")).unwrap();
+        for _ in 0..100 {
+            log.append(&[1; 100]).unwrap();
+            disk.use_up_space();
+        }
+        assert_eq!(volume.reserved_bytes(), RESERVE - 100 * 100);
     }
 
     #[test]

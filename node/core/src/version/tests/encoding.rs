@@ -202,8 +202,8 @@ fn decode_errors_name_the_problem() {
         unknown.to_string(),
         "stored record has version 7, but this node supports only version 1"
     );
-    let unknown = decode_edited(2, 8).unwrap_err();
-    assert_eq!(unknown, CodecError::UnknownVersion { item: "set", found: 8, known: 7 });
+    let unknown = decode_edited(2, 10).unwrap_err();
+    assert_eq!(unknown, CodecError::UnknownVersion { item: "set", found: 10, known: 9 });
     let unneeded = "a record uses a newer format version than it needs";
     assert_eq!(decode_edited(2, 2), Err(CodecError::NotCanonical(unneeded)));
     assert_eq!(decode_edited(1, 2), Err(CodecError::NotCanonical("a record has unknown flags")));

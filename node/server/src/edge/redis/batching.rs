@@ -120,6 +120,8 @@ pub(super) struct PipelineResults {
 struct CommandState {
     into_reply: Box<dyn FnOnce(InlineVec<OpResult>) -> RedisReply>,
     writes: bool,
+    /// Whether it has run in one step with a write, after which its result cannot be read again.
+    is_kept: bool,
     is_costly: bool,
     results: InlineVec<Option<OpResult>>,
     failure: Option<CommandFailure>,
@@ -241,6 +243,9 @@ fn complete_key(
     for origins in origins.chunk_by(|a, b| a.client == b.client) {
         let client = &mut clients[origins[0].client];
         let Some((results, _)) = &mut client.waiting else { continue };
+        if origins.len() > 1 && origins.iter().any(|one| results.commands[one.command].writes) {
+            origins.iter().for_each(|origin| results.keep(origin.command));
+        }
         for origin in origins {
             match &mut key_results {
                 Ok(key_results) => {
@@ -279,7 +284,7 @@ impl PipelineResults {
             for (step_index, (key, step)) in steps.into_iter().enumerate() {
                 key_steps.push(KeyStep { key, step, origin: (position, step_index), position });
             }
-            CommandState { into_reply, writes, is_costly, results, failure: None }
+            CommandState { into_reply, writes, is_kept: writes, is_costly, results, failure: None }
         };
         let commands = planned.into_iter().enumerate().map(command).collect();
         (
@@ -302,6 +307,7 @@ impl PipelineResults {
                 number(results.iter().any(|result| result.was_present()))
             }),
             writes: false,
+            is_kept: false,
             is_costly: false,
             results: [None].into(),
             failure: None,
@@ -316,6 +322,11 @@ impl PipelineResults {
         (command.into_reply, command.is_costly) = (Box::new(|_| reply), false);
     }
 
+    /// Exempts a read from the limits on replies, because a write in its step may remove the value.
+    pub fn keep(&mut self, command: usize) {
+        self.commands[command].is_kept = true;
+    }
+
     pub fn record(
         &mut self,
         (index, step): (usize, usize),
@@ -328,9 +339,9 @@ impl PipelineResults {
         result.iter().filter(|_| !command.writes).for_each(|result| lookups.count(result));
         // A write's result bypasses the budget, because the replaced value cannot be read again.
         let budget =
-            if bytes > 0 && !command.writes { gate.check_response_budget() } else { Ok(()) };
+            if bytes > 0 && !command.is_kept { gate.check_response_budget() } else { Ok(()) };
         let fits = result.as_ref().is_none_or(|result| {
-            has_room((result, bytes), command.writes, &self.reply_bytes, gate)
+            has_room((result, bytes), command.is_kept, &self.reply_bytes, gate)
         });
         let failure = match budget {
             Ok(()) if fits => {
@@ -364,7 +375,7 @@ impl PipelineResults {
             replies.push(if command.is_costly && command.failure.is_none() {
                 let results = command.results.into_iter().flatten().collect();
                 let began = Instant::now();
-                let reply = costly.build(command.into_reply, results, command.writes).await;
+                let reply = costly.build(command.into_reply, results, command.is_kept).await;
                 slowest = slowest.max((began.elapsed(), replies.len()));
                 reply
             } else {
@@ -417,7 +428,7 @@ mod tests {
         AdmissionGate::new(Pressure::new(quotas, Duration::from_secs(1), stats), 1_000)
     }
 
-    /// Runs commands as one wave. Each key's outcome is `outcome_of` applied to its first step.
+    /// Runs commands as one wave, with the outcome of each step from `outcome_of`.
     fn results(
         gate: &AdmissionGate,
         commands: &[&str],
@@ -435,7 +446,7 @@ mod tests {
             (results, reply),
         );
         for ((_, steps), origins) in batch.keys.iter().zip(&batch.origins) {
-            let outcome = outcome_of(&steps[0]).map(|result| [result].into());
+            let outcome = steps.iter().map(&mut outcome_of).collect();
             complete_key(
                 &mut batch.clients,
                 origins,
@@ -470,6 +481,24 @@ mod tests {
         assert_eq!(unread(), 2_000);
         drop(reply_bytes);
         assert_eq!(unread(), 0);
+    }
+
+    #[test]
+    fn read_is_kept_if_a_write_to_its_key_has_run_with_it() {
+        let gate = gate();
+        let (value, others) =
+            (Bytes::from(vec![b'v'; 1 << 20]), UnreadBytes::new(gate.pressure().responses()));
+        others.add(1 << 30);
+        let results = results(&gate, &["GET a", "DEL a", "GET b"], |step| {
+            let previous = step.return_value.then(|| value.clone());
+            Ok(OpResult { kind: Some(RedisType::String), previous, ..OpResult::default() })
+        });
+        let has_value =
+            |command: CommandState| command.into_reply() == RedisReply::Bytes(value.clone());
+        assert_eq!(
+            Vec::from_iter(results.commands.into_iter().map(has_value)),
+            [true, false, false]
+        );
     }
 
     #[test]

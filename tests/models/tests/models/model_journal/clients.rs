@@ -50,6 +50,8 @@ pub struct Clients {
     /// The nodes that were served after the faults.
     served: [bool; NODES],
     failure: Option<String>,
+    /// Otherwise a key seldom stays deleted until it is erased.
+    mostly_delete: bool,
     /// The nodes that were given up are then a majority, with a history of their own.
     has_loss: bool,
 }
@@ -122,6 +124,10 @@ fn number(reply: &[u8]) -> Option<i64> {
 }
 
 impl Clients {
+    pub fn new(mostly_delete: bool) -> Self {
+        Self { mostly_delete, ..Self::default() }
+    }
+
     fn begin(&mut self, call: Call, start: u64) -> usize {
         self.history.push(Operation { start, end: u64::MAX, optional: true, call });
         self.history.len() - 1
@@ -190,6 +196,7 @@ impl World {
         match self.rng.below(kinds) {
             0..=2 => vec![(key, Command::Get)],
             3..=5 => vec![(0, Command::Get), (1, Command::Get)],
+            6..=12 if self.clients.mostly_delete => vec![(key, Command::Del)],
             6 | 7 => vec![(key, Command::Incr)],
             8 => vec![(0, Command::Incr), (1, Command::Incr)],
             9 => vec![(0, Command::Set(value)), (1, Command::Set(value))],

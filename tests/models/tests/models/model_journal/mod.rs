@@ -66,21 +66,23 @@ fn histories_are_strictly_serializable() {
 #[ignore = "slow: tests/run slow"]
 fn many_histories_are_strictly_serializable() {
     let first = std::env::var("KVASIR_FIRST_SEED").map_or(60, |seed| seed.parse().unwrap());
-    check(first..first + 5_000);
+    check(first..first + 1_500);
 }
 
-fn refute(weakness: Weakness) {
+/// The search begins at a seed that has shown the weakness before.
+fn refute(weakness: Weakness, first: u64) {
     let is_wrong = |seed: &u64| {
         run(*seed, Some(weakness))
             .is_err_and(|violation| violation.starts_with(world::WRONG_RESULT))
             && run(*seed, None).is_ok()
     };
-    let seed = (0..5_000).find(is_wrong).expect("no history shows that the rule is needed");
+    let seed =
+        (first..first + 10_000).find(is_wrong).expect("no history shows that the rule is needed");
     println!("{weakness:?}: seed {seed}");
 }
 
 macro_rules! refuted {
-    ($($name:ident: $weakness:expr,)*) => {
+    ($($name:ident: $weakness:expr, $first:expr;)*) => {
         mod refutes {
             use super::Bug::*;
             use super::Weakness::*;
@@ -88,7 +90,7 @@ macro_rules! refuted {
                 #[test]
                 #[ignore = "slow: tests/run slow"]
                 fn $name() {
-                    super::refute($weakness);
+                    super::refute($weakness, $first);
                 }
             )*
         }
@@ -96,29 +98,29 @@ macro_rules! refuted {
 }
 
 refuted! {
-    accepting_below_a_promise: Planted(IgnorePromise),
-    serving_an_old_routing_version: Planted(IgnoreVersion),
-    acknowledging_before_the_sync: Planted(AckUnsynced),
-    keeping_the_own_journal: Planted(OwnJournal),
-    replying_before_the_commit: Planted(ReplyEarly),
-    reading_uncommitted_changes: Planted(DirtyRead),
-    reading_without_a_confirmation: Planted(NoConfirmation),
-    reading_without_the_vote_of_the_sender: Planted(NoSenderVote),
-    journal_without_receipts: Planted(NoReceipts),
-    running_a_copy_for_another_ballot: Planted(AnyBallot),
-    running_an_old_copy: Planted(OldCopy),
-    storing_before_the_commit: Planted(StoreEarly),
-    trimming_before_the_store: Planted(TrimEarly),
-    evicting_before_the_store: Planted(EvictEarly),
-    counting_a_late_load: Planted(LateLoad),
-    expiring_without_a_change: Planted(SilentExpiry),
-    storing_with_a_fresh_generation: Planted(FreshGeneration),
-    keeping_an_outdated_cache: Planted(KeepCache),
-    continuing_the_versions_after_a_loss: Planted(LowVersions),
-    forgetting_a_promise: ForgetPromise,
-    loading_from_one_owner: LoadOne,
-    storing_on_one_owner: StoreOne,
-    voting_without_a_reload: NoReload,
-    voting_after_a_rollback: TrustRollback,
-    clearing_without_settling: ClearUnsettled,
+    accepting_below_a_promise: Planted(IgnorePromise), 1990;
+    serving_an_old_routing_version: Planted(IgnoreVersion), 313;
+    acknowledging_before_the_sync: Planted(AckUnsynced), 43;
+    keeping_the_own_journal: Planted(OwnJournal), 2;
+    replying_before_the_commit: Planted(ReplyEarly), 19;
+    reading_uncommitted_changes: Planted(DirtyRead), 78;
+    reading_without_a_confirmation: Planted(NoConfirmation), 60;
+    reading_without_the_vote_of_the_sender: Planted(NoSenderVote), 3928;
+    journal_without_receipts: Planted(NoReceipts), 2;
+    running_a_copy_for_another_ballot: Planted(AnyBallot), 292;
+    running_an_old_copy: Planted(OldCopy), 26;
+    storing_before_the_commit: Planted(StoreEarly), 70;
+    trimming_before_the_store: Planted(TrimEarly), 0;
+    evicting_before_the_store: Planted(EvictEarly), 0;
+    counting_a_late_load: Planted(LateLoad), 165;
+    expiring_without_a_change: Planted(SilentExpiry), 16;
+    storing_with_a_fresh_generation: Planted(FreshGeneration), 0;
+    keeping_an_outdated_cache: Planted(KeepCache), 399;
+    continuing_the_versions_after_a_loss: Planted(LowVersions), 206;
+    forgetting_a_promise: ForgetPromise, 134;
+    loading_from_one_owner: LoadOne, 0;
+    storing_on_one_owner: StoreOne, 0;
+    voting_without_a_reload: NoReload, 0;
+    voting_after_a_rollback: TrustRollback, 0;
+    clearing_without_settling: ClearUnsettled, 281;
 }

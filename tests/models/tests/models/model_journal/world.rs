@@ -105,7 +105,7 @@ impl World {
             generation: 1,
             jobs: BTreeMap::new(),
             last_job: 0,
-            clients: Clients::default(),
+            clients: Clients::new(seed % 16 == 7),
             cut_until: Default::default(),
             held_until: Default::default(),
             seen: BTreeMap::new(),

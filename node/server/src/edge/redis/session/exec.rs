@@ -271,7 +271,10 @@ impl Session {
                 (
                     Action::Step(_, step) | Action::Alternative(_, step),
                     LinkedResult::Command(result),
-                ) => results.record(step.origin, Some(result), &port.gate, &mut lookups),
+                ) => {
+                    results.keep(step.origin.0);
+                    results.record(step.origin, Some(result), &port.gate, &mut lookups);
+                }
                 (Action::Transfer(position, transfer), LinkedResult::Transfer(outcome)) => {
                     let reply =
                         port.transfer_reply(transfer, outcome.map_err(TransferError::TooLarge));
