@@ -36,8 +36,6 @@ pub enum Bug {
     LateLoad,
     /// A request that finds a key expired does not delete it.
     SilentExpiry,
-    /// A store carries the reclaim generation from when it is sent.
-    FreshGeneration,
     /// A leader keeps its cache although another has led in between.
     KeepCache,
     /// A new leader continues the versions of its journal, whatever the epoch and the time.

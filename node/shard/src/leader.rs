@@ -194,7 +194,7 @@ impl Leader {
         self.refuse_overdue(host);
         self.carry_forward(host);
         self.storing.check_generation(host.generation(), &mut self.replication);
-        stores.extend(self.storing.take(self.ballot().round, host.generation()));
+        stores.extend(self.storing.take(self.ballot().round));
         if self.pins.is_worth_trimming(host.now_ms()) {
             self.seal(host);
         }

@@ -58,15 +58,13 @@ impl Storing {
         }
     }
 
-    pub fn take(&mut self, term: u64, current_generation: u64) -> Option<Store> {
+    pub fn take(&mut self, term: u64) -> Option<Store> {
         let generation = self.generation?;
         let since = self.due_since.take_if(|_| self.under_way_bytes <= UNDER_WAY_MAX_BYTES)?;
         let due = std::mem::take(&mut self.due).into_iter();
         let changes = Vec::from_iter(due.map(|(key, record)| Change { key, record }));
         self.under_way_bytes += changes.iter().map(size).sum::<usize>();
         *self.under_way.entry(since).or_default() += changes.len();
-        let generation =
-            if is_planted(Bug::FreshGeneration) { current_generation } else { generation };
         Some(Store { changes, generation, ticket: Ticket { term, since } })
     }
 

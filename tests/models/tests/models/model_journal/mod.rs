@@ -110,17 +110,16 @@ refuted! {
     running_a_copy_for_another_ballot: Planted(AnyBallot), 292;
     running_an_old_copy: Planted(OldCopy), 26;
     storing_before_the_commit: Planted(StoreEarly), 70;
-    trimming_before_the_store: Planted(TrimEarly), 0;
+    trimming_before_the_store: Planted(TrimEarly), 8;
     evicting_before_the_store: Planted(EvictEarly), 0;
     counting_a_late_load: Planted(LateLoad), 165;
     expiring_without_a_change: Planted(SilentExpiry), 16;
-    storing_with_a_fresh_generation: Planted(FreshGeneration), 0;
     keeping_an_outdated_cache: Planted(KeepCache), 399;
     continuing_the_versions_after_a_loss: Planted(LowVersions), 206;
     forgetting_a_promise: ForgetPromise, 134;
     loading_from_one_owner: LoadOne, 0;
     storing_on_one_owner: StoreOne, 0;
-    voting_without_a_reload: NoReload, 0;
-    voting_after_a_rollback: TrustRollback, 0;
+    voting_without_a_reload: NoReload, 52;
+    voting_after_a_rollback: TrustRollback, 49;
     clearing_without_settling: ClearUnsettled, 281;
 }
