@@ -4,6 +4,9 @@
 //! that has a header and no other content. A write that finds the disk full shrinks that file and
 //! is repeated. The file takes back at once what the write leaves, and what a removed file frees.
 //!
+//! No file system moves space from one file to another, so it is free for a moment. Tables therefore
+//! get and return theirs in small *portions*, and a program that keeps writing can take only one.
+//!
 //! Each kind of write may go only so far (`Purpose`). The log thus leaves room for the flush and
 //! the rewrite that free space, and those leave room for the small files. The caller must stop
 //! ordinary writes while [`Volume::is_drawn_on`]. Those that were under way keep their space, so it
@@ -27,6 +30,9 @@ const VOLUME_DIVISOR: u64 = 8;
 const STEPS: u64 = 64;
 /// What a write first gets beyond its size, for the file system's own needs. It doubles with each try.
 const SLACK_BYTES: u64 = 4 << 10;
+/// A portion is this part of the reserve, within these bounds.
+const PORTION_DIVISOR: u64 = 256;
+const PORTION_BYTES: std::ops::RangeInclusive<u64> = 4 << 10..=64 << 10;
 /// A quarter of the reserve is only for small files, up to this size.
 const SMALL_FILES_MAX_BYTES: u64 = 4 << 20;
 
@@ -165,6 +171,17 @@ impl Volume {
         }
     }
 
+    /// Removes a file while the reserve is short, and moves its space there.
+    fn remove_in_portions(&self, path: &Path) -> io::Result<()> {
+        if let Some(mut file) = self.0.disk.unlink(path)? {
+            while self.0.is_short() && file.free_now(self.0.portion()) {
+                self.0.change(|reserve| self.0.grow(reserve));
+            }
+        }
+        self.take_back(path);
+        Ok(())
+    }
+
     /// Takes back the space that the removal of `path` has freed, before another program does.
     fn take_back(&self, path: &Path) {
         if self.0.is_short() {
@@ -193,6 +210,11 @@ impl Shared {
 
     fn is_short(&self) -> bool {
         self.missing.load(Relaxed) > 0
+    }
+
+    fn portion(&self) -> u64 {
+        let target = self.held.load(Relaxed) + self.missing.load(Relaxed);
+        (target / PORTION_DIVISOR).clamp(*PORTION_BYTES.start(), *PORTION_BYTES.end())
     }
 
     /// Follows a volume that has grown. One that has shrunk keeps its reserve.
@@ -326,11 +348,18 @@ impl Disk for Volume {
     }
 
     fn remove(&self, path: &Path) -> io::Result<()> {
+        // A table that a crash brings back shortened is in no manifest.
+        if self.0.is_short() && self.purpose(path) == Purpose::Table {
+            return self.remove_in_portions(path);
+        }
         self.0.disk.remove(path).inspect(|()| self.take_back(path))
     }
 
     fn unlink(&self, path: &Path) -> io::Result<Option<Box<dyn Unlinked>>> {
-        if self.0.is_short() { self.remove(path).map(|()| None) } else { self.0.disk.unlink(path) }
+        match self.0.is_short() {
+            true => self.remove_in_portions(path).map(|()| None),
+            false => self.0.disk.unlink(path),
+        }
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -370,7 +399,12 @@ struct DrawingFile {
 
 impl AppendFile for DrawingFile {
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.shared.drawing((self.purpose, bytes.len()), || self.file.append(bytes))
+        // A failed append to a table is never repeated, so it may leave a part.
+        let in_portions = self.purpose == Purpose::Table && self.shared.is_short();
+        let portion = if in_portions { self.shared.portion() as usize } else { usize::MAX };
+        bytes.chunks(portion).try_for_each(|part| {
+            self.shared.drawing((self.purpose, part.len()), || self.file.append(part))
+        })
     }
 
     fn append_before_sync(&mut self, bytes: &[u8]) -> io::Result<()> {

@@ -288,6 +288,11 @@ impl Unlinked for UnlinkedFile {
     fn free_piece(&mut self) -> bool {
         last_chunk_offset(self.0).map(|left| self.0 = left).is_some()
     }
+
+    fn free_now(&mut self, bytes: u64) -> bool {
+        let left = self.0.saturating_sub(bytes);
+        std::mem::replace(&mut self.0, left) > left
+    }
 }
 
 struct LockGuard {

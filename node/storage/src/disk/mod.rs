@@ -148,6 +148,10 @@ pub trait Unlinked: Send {
     /// Truncates the last chunk. Returns `false` if only one chunk is left or the file system
     /// refuses; the rest is freed on drop.
     fn free_piece(&mut self) -> bool;
+
+    /// Truncates the file by up to `bytes`, and makes that space available at once. Returns `false`
+    /// if nothing was freed.
+    fn free_now(&mut self, bytes: u64) -> bool;
 }
 
 /// Returns the offset of a file's last chunk, or `None` if it has only one.

@@ -58,6 +58,13 @@ impl Unlinked for RealUnlinked {
         self.length = cut.unwrap_or(self.length);
         cut.is_some()
     }
+
+    fn free_now(&mut self, bytes: u64) -> bool {
+        let left = self.length.saturating_sub(bytes);
+        // A journaling file system reuses the blocks only after a sync.
+        let is_freed = self.file.set_len(left).and_then(|()| self.file.sync_all()).is_ok();
+        is_freed && std::mem::replace(&mut self.length, left) > left
+    }
 }
 
 struct RealLock {
