@@ -3,14 +3,18 @@
 //!
 //! Needs root on Linux, like `faults.rs`.
 
+use std::io::Write;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use hyper::Method;
 use kvasir_tests::load::http::{HttpRequest, HttpResponse};
 use kvasir_tests::process::netns::Network;
-use kvasir_tests::process::run;
 use kvasir_tests::process::testbed::{NODES, Testbed};
+use kvasir_tests::process::{Cluster, run};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 
 const TEST_NAME: &str = "process::full_disks::full_disk_leaves_writes_to_other_nodes";
 const TIMEOUT: Duration = Duration::from_secs(180);
@@ -105,4 +109,59 @@ async fn run_scenario() {
 #[ignore = "needs root on Linux: tests/run root"]
 fn full_disk_leaves_writes_to_other_nodes() {
     super::sandbox::in_sandbox(TEST_NAME, TIMEOUT, || run(run_scenario()));
+}
+
+/// Starts one node on 24 MiB, which only it has mounted. Returns a path there for other programs.
+async fn node_on_small_volume() -> (Cluster, String) {
+    let mut cluster = Cluster::on_loopback(&["dc1"], &["storage.flush_age=1s", "workers.count=1"]);
+    let data = cluster.nodes[0].dir.join("data").display().to_string();
+    let mount = r#"mkdir -p "$0" && mount -t tmpfs -o size=24m tmpfs "$0" && exec "$@""#;
+    cluster.nodes[0].command_prefix =
+        ["unshare", "--mount", "sh", "-c", mount, &data].map(str::to_string).into();
+    cluster.start_all().await;
+    cluster.form(1, 1).await;
+    let path = format!("/proc/{}/root{data}/other", cluster.pid(0));
+    (cluster, path)
+}
+
+#[test]
+#[ignore = "needs root on Linux: tests/run root"]
+fn all_keys_can_be_deleted_while_another_program_keeps_writing() {
+    const KEYS: usize = 2_400;
+    const ROUNDS: usize = 12;
+    run(async {
+        let ((cluster, path), mut rng) = (node_on_small_volume().await, SmallRng::seed_from_u64(1));
+        let send = async |method, key: usize, body: Vec<u8>| {
+            let request = HttpRequest::new(method, format!("/v1/kv/b/{key}"));
+            let request = HttpRequest { body: body.into(), ..request };
+            cluster.request(0, request).await.expect("a response").status
+        };
+        for key in 0..KEYS {
+            let mut value = vec![0; 5_000];
+            rng.fill_bytes(&mut value);
+            assert_eq!(send(Method::PUT, key, value).await, 204);
+        }
+        tokio::time::sleep(Duration::from_secs(3)).await;
+        let (mut file, test) = (std::fs::File::create(path).expect("a file"), Arc::new(()));
+        let running = Arc::downgrade(&test);
+        std::thread::spawn(move || {
+            while running.strong_count() > 0 {
+                if file.write_all(&[1; 64 << 10]).is_err() {
+                    std::thread::sleep(Duration::from_millis(2));
+                }
+            }
+        });
+        // Each round takes a few keys from every SSTable, which must then be rewritten.
+        for round in 0..ROUNDS {
+            tokio::time::sleep(Duration::from_millis(1_500)).await;
+            for key in (round..KEYS).step_by(ROUNDS) {
+                let deadline = Instant::now() + Duration::from_secs(20);
+                while send(Method::DELETE, key, Vec::new()).await != 204 {
+                    assert!(Instant::now() < deadline, "deletes are refused from round {round}");
+                    tokio::time::sleep(Duration::from_millis(100)).await;
+                }
+            }
+        }
+        assert_eq!(cluster.metric(0, "kvasir_disk_full").await, 1.0);
+    });
 }
