@@ -65,6 +65,7 @@ impl StatusInputs<'_> {
             tls: None,
             access: None,
             feature_level: None,
+            journal: None,
             cut_off: false,
             wrong_clocks: BTreeMap::new(),
             datacenters,

@@ -16,7 +16,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::quorum::{ConsistencyLevel, QuorumProgress, QuorumTally};
 use kvasir_core::ring::moves::Resize;
 use kvasir_core::ring::operation::reports::{MemberHealth, ReplicaHealth};
-use kvasir_core::ring::{Document, OperationKind, Partition, Ring};
+use kvasir_core::ring::{Document, JOURNAL_KEY, OperationKind, Partition, Ring};
 
 /// Partition counts by health. An owner counts as up while it is alive or suspect, unless it
 /// reports that it is not serving or has lost data of the partition.
@@ -195,6 +195,8 @@ pub fn member_health<'a>(
 struct Failures<'a> {
     partitions: u32,
     datacenters: BTreeSet<&'a str>,
+    /// Whether the group depends on the journal, whose partition is among them.
+    lacks_journal: bool,
 }
 
 /// Returns the data centers of the `serving` nodes that have a replica of every partition.
@@ -230,7 +232,7 @@ pub(crate) fn assess(
     let sites = client_sites(document, serving.keys(), local);
     // A witness has no clients of its own.
     let local = sites.get(local).or(sites.first()).copied().unwrap_or(local);
-    let groups = LevelGroup::all(document);
+    let (groups, journal) = (LevelGroup::all(document), ring.locate(b"", JOURNAL_KEY).1);
     let mut failures = Vec::from_iter(groups.iter().map(|_| Failures::default()));
     let (is_up, mut all, mut unavailable) = (|node| serving.contains_key(&node), Vec::new(), 0);
     for partition in Partition::all(document.partition_bits) {
@@ -257,6 +259,8 @@ pub(crate) fn assess(
                 let failing = Vec::from_iter(sites.iter().copied().filter(|site| !is_served(site)));
                 fails |= !failing.is_empty();
                 failures.partitions += u32::from(!failing.is_empty());
+                failures.lacks_journal |=
+                    group.levels.serial && partition == journal && !failing.is_empty();
                 failures.datacenters.extend(failing);
             }
             unavailable += u32::from(fails || sites.is_empty());
@@ -314,7 +318,8 @@ fn describe_failures(
     sites: usize,
 ) -> String {
     let (mut parts, mut working) = (Vec::new(), Vec::new());
-    for (group, Failures { partitions, datacenters }) in groups.iter().zip(failures) {
+    for (group, Failures { partitions, datacenters, lacks_journal }) in groups.iter().zip(failures)
+    {
         let place = match datacenters.len() {
             0 => {
                 working.push(group);
@@ -324,9 +329,12 @@ fn describe_failures(
             _ => format!(" only in {},", named("data center", datacenters)),
         };
         let buckets = LevelGroup::describe([group]);
-        parts.push(format!(
-            "requests to {buckets} fail{place} for {partitions} of {total} partitions"
-        ));
+        parts.push(match lacks_journal {
+            true => format!("all requests to {buckets} fail, since the journal has no majority"),
+            false => {
+                format!("requests to {buckets} fail{place} for {partitions} of {total} partitions")
+            }
+        });
     }
     if !working.is_empty() {
         parts.push(format!("those to {} work", LevelGroup::describe(working)));

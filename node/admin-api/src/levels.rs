@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvasir_core::quorum::ConsistencyLevel;
-use kvasir_core::ring::{AtomicMode, BucketName, BucketSettings, Document};
+use kvasir_core::ring::{AtomicMode, BucketName, BucketSettings, Document, Mode};
 
 use crate::text::named;
 
@@ -16,19 +16,22 @@ pub struct Levels {
     pub all_atomic: bool,
     /// See [`BucketSettings::is_exact`].
     pub exact: bool,
+    /// Whether every request also needs a majority of the journal's nodes.
+    pub serial: bool,
 }
 
 impl Levels {
     /// Whether ordinary writes need a majority of all owners, whatever `w` is.
     pub fn needs_majority(self) -> bool {
-        self.all_atomic || self.exact
+        self.all_atomic || self.exact || self.serial
     }
 }
 
 impl From<&BucketSettings> for Levels {
     fn from(settings: &BucketSettings) -> Self {
-        let BucketSettings { r, w, sloppy, atomic, .. } = settings.effective();
-        Self { r, w, sloppy, all_atomic: atomic == AtomicMode::All, exact: settings.is_exact() }
+        let BucketSettings { r, w, sloppy, atomic, mode, .. } = settings.effective();
+        let (all_atomic, serial) = (atomic == AtomicMode::All, mode == Mode::Serial);
+        Self { r, w, sloppy, all_atomic, exact: settings.is_exact(), serial }
     }
 }
 
@@ -62,6 +65,9 @@ impl<'a> LevelGroup<'a> {
                 true => format!("{} and undeclared ones", named("bucket", declared)),
                 false => named("bucket", declared),
             };
+            if levels.serial {
+                return format!("{buckets} (mode=serial)");
+            }
             let atomic = if levels.all_atomic { ", atomic=all" } else { "" };
             let strict = if levels.exact { ", sloppy=false" } else { "" };
             format!("{buckets} (r={}, w={}{strict}{atomic})", levels.r, levels.w)

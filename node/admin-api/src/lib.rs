@@ -17,6 +17,7 @@ pub mod cluster;
 pub mod datacenters;
 pub mod feature_level;
 pub mod health;
+pub mod journal;
 mod levels;
 pub mod location;
 pub mod operations;
@@ -44,6 +45,7 @@ pub use cluster::{BucketDefaults, DocumentPut, DocumentResponse, InitRequest, Re
 pub use datacenters::{DatacenterStatus, Outage, Service};
 pub use feature_level::{FeatureLevelStatus, LevelBlocker, LevelBlockerReason};
 pub use health::{PartitionHealth, Safety, Verdict};
+pub use journal::{JournalLeader, JournalStatus};
 pub use kvasir_core::ring::operation::loss::Loss;
 pub use operations::{
     NodePlan, OperationKind, OperationPlan, OperationRequest, OperationState, OperationStatus,

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use crate::{
-    DatacenterStatus, FeatureLevelStatus, Loss, OperationStatus, PartitionHealth, RecoverRequest,
-    Safety, SharedMachine, Verdict,
+    DatacenterStatus, FeatureLevelStatus, JournalStatus, Loss, OperationStatus, PartitionHealth,
+    RecoverRequest, Safety, SharedMachine, Verdict,
 };
 use kvasir_core::gossip;
 use kvasir_core::id::{ClusterId, NodeId};
@@ -46,6 +46,9 @@ pub struct Status {
     /// `None` before the cluster is formed. Nodes before 0.9 do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub feature_level: Option<FeatureLevelStatus>,
+    /// Present if a Redis database has the mode `serial`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub journal: Option<JournalStatus>,
     /// Whether the responding node is not ready because it has lost its peers.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut_off: bool,

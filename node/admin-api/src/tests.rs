@@ -243,6 +243,7 @@ fn status() -> Status {
         access: None,
         feature_level: None,
         cut_off: false,
+        journal: None,
         wrong_clocks: Default::default(),
         nodes: vec![NodeStatus {
             usage: None,

@@ -113,8 +113,8 @@ pub struct Set {
     /// Default TTL in whole seconds, such as 30s, 5m or 1h; `none` for no expiry
     #[arg(long, value_name = "DURATION|none", value_parser = ttl)]
     pub ttl: Option<Ttl>,
-    /// Conflict resolution: siblings, lastWriteWins, or redis for Redis data. Cannot be changed
-    /// once the bucket is declared
+    /// Conflict resolution: siblings, lastWriteWins, or redis or serial for Redis data. Cannot be
+    /// changed once the bucket is declared
     #[arg(long, value_name = "MODE", value_parser = mode)]
     pub mode: Option<Mode>,
     /// Which writes are linearizable, and so need a majority of the key's owners: off,

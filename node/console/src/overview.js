@@ -75,12 +75,12 @@ function verdict(cluster) {
   );
 }
 
+/** @type {(title: string, value: string, unit: string, note: Child) => HTMLElement} */
+const tile = (title, value, unit, note) => h("div", {}, h("dt", {}, title), h("dd.figure", {}, value, h("small", {}, unit)), h("dd.muted", {}, note));
+
 /** @param {Cluster} cluster */
 function totals({ status: { cluster, partitions }, activity }) {
   if (!cluster) return null;
-  /** @type {(title: string, value: string, unit: string, note: Child) => HTMLElement} */
-  const tile = (title, value, unit, note) =>
-    h("div", {}, h("dt", {}, title), h("dd.figure", {}, value, h("small", {}, unit)), h("dd.muted", {}, note));
   const down = cluster.members - cluster.membersUp;
   const unusual = [partitions.underReplicated && `${count(partitions.underReplicated)} under-replicated`, partitions.moving && `${count(partitions.moving)} moving`];
   const disk = size(activity.nodes.reduce((sum, node) => sum + node.diskBytes, 0)).split(" ");
@@ -91,6 +91,21 @@ function totals({ status: { cluster, partitions }, activity }) {
     tile("Healthy partitions", count(partitions.whole), `of ${count(partitions.total)}`, h("a", { href: "#/ring" }, unusual.filter(Boolean).join(", ") || "See the ring")),
     tile("Replicas", Object.values(cluster.replication).join(" + "), "per key", `r=${cluster.defaults.r}, w=${cluster.defaults.w}`),
     tile("Data on disk", disk[0], disk[1], `On ${plural(activity.nodes.length, "node")}`),
+  );
+}
+
+/** @param {Cluster} cluster @returns {Child} */
+function journal({ status: { journal }, nodes }) {
+  if (!journal) return null;
+  const { leader, acceptors, takeovers } = journal;
+  const name = (/** @type {string} */ id) => nodes.get(id)?.name ?? shortId(id);
+  return h(
+    "dl.card.tiles",
+    { id: "journal" },
+    tile("Redis leader", leader ? name(leader.node) : "None", "", `Journal on ${acceptors.map(name).join(", ")}`),
+    tile("Takeovers", count(takeovers), "", "Since this node started"),
+    tile("Unstored keys", leader ? count(leader.unstoredKeys) : "–", "", "Committed, not yet at their owners"),
+    tile("Journal size", leader ? size(leader.journalBytes) : "–", "", "At the leader"),
   );
 }
 
@@ -183,6 +198,7 @@ export function overview() {
     return [
       verdict(cluster),
       totals(cluster),
+      h("div.optional", {}, journal(cluster)),
       h("div.optional", {}, cluster.operations.length > 0 && operations(cluster)),
       h("div.optional", {}, datacenters(cluster)),
       load(cluster),

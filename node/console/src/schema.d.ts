@@ -39,6 +39,8 @@ export interface Status {
   partitions: { total: number; whole: number; underReplicated: number; noQuorum: number; moving: number };
   nodes: NodeStatus[];
   operations: Operation[];
+  /** Only with a Redis database of mode `serial`. */
+  journal?: { acceptors: string[]; leader?: { node: string; unstoredKeys: number; journalBytes: number }; takeovers: number };
   access?: { anonymous: boolean; reloadFailed: boolean };
   tls?: { expires: number; authorityExpires: number; reloadFailed: boolean };
 }

@@ -12,7 +12,7 @@ pub struct Key {
     pub name: Bytes,
 }
 
-/// The node, under the cluster document of the member's current [`crate::JournalSeat`].
+/// The node, under the cluster document of the member's current [`crate::JournalRouting`].
 pub trait Host {
     /// Returns a monotonic time, for timeouts.
     fn now_ms(&self) -> u64;

@@ -21,6 +21,7 @@ use kvasir_core::version::{Ballot, Position, Version};
 use kvasir_journal::effects::{self, Effect, Effects};
 use kvasir_journal::planted::{Bug, is_planted};
 use kvasir_journal::{Ack, Journal, Outbox, Replication};
+use serde::{Deserialize, Serialize};
 
 use crate::host::{Change, Host, Key, Limits, Output, Store, Ticket};
 use cache::Cache;
@@ -33,11 +34,16 @@ use waiting::Waiting;
 /// The journal's time holds back a takeover's only if it is ahead by less than this.
 const TIME_LEAD_MAX_MS: u64 = 60_000;
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct LeaderStats {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Backlog {
     pub journal_bytes: usize,
     /// The changes that are not yet on a majority of their owners.
     pub unstored_keys: usize,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct LeaderStats {
+    pub backlog: Backlog,
     pub cached_keys: usize,
     pub cached_bytes: usize,
     pub waiting_requests: usize,
@@ -151,8 +157,10 @@ impl Leader {
 
     pub fn stats(&self) -> LeaderStats {
         LeaderStats {
-            journal_bytes: self.journal().bytes(),
-            unstored_keys: self.cache.unstored(),
+            backlog: Backlog {
+                journal_bytes: self.journal().bytes(),
+                unstored_keys: self.cache.unstored(),
+            },
             cached_keys: self.cache.len(),
             cached_bytes: self.cache.bytes(),
             waiting_requests: self.waiting.len(),

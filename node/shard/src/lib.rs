@@ -18,7 +18,7 @@ mod sender;
 pub use host::{
     Change, Failure, Host, Key, Limits, Load, Output, RequestResult, Store, Ticket, Waited,
 };
-pub use leader::LeaderStats;
+pub use leader::{Backlog, LeaderStats};
 pub use liveness::HEARTBEAT_MS;
-pub use member::{JournalSeat, Member, Status, TICK_MS};
+pub use member::{JournalRouting, Member, Status, TICK_MS};
 pub use message::{Message, Refusal, SETTLE};

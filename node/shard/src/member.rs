@@ -18,7 +18,7 @@ const MAJORITY_TIMEOUT_MS: u64 = 3_000;
 
 /// The journal's partition in the node's cluster document.
 #[derive(Clone, Debug)]
-pub struct JournalSeat {
+pub struct JournalRouting {
     pub acceptors: Acceptors,
     /// False while the node stops, or lacks the cluster time.
     pub may_lead: bool,
@@ -51,7 +51,7 @@ enum Role {
 pub struct Member<T> {
     id: SenderId,
     limits: Limits,
-    seat: JournalSeat,
+    routing: JournalRouting,
     acceptor: Acceptor,
     liveness: Liveness,
     role: Role,
@@ -72,13 +72,13 @@ impl<T> Member<T> {
         id: SenderId,
         promise: Ballot,
         limits: Limits,
-        seat: JournalSeat,
+        routing: JournalRouting,
         now_ms: u64,
     ) -> Self {
         Self {
             id,
             limits,
-            seat,
+            routing,
             acceptor: Acceptor::new(promise),
             liveness: Liveness::new(now_ms),
             role: Role::Follower,
@@ -93,9 +93,9 @@ impl<T> Member<T> {
     }
 
     /// Adopts a cluster document. Under another routing version, the acceptor must be loaded again.
-    pub fn reseat(&mut self, seat: JournalSeat, now_ms: u64) {
-        let is_new = seat.acceptors.version() != self.seat.acceptors.version();
-        self.seat = seat;
+    pub fn reroute(&mut self, routing: JournalRouting, now_ms: u64) {
+        let is_new = routing.acceptors.version() != self.routing.acceptors.version();
+        self.routing = routing;
         if is_new {
             self.unload();
         }
@@ -103,7 +103,7 @@ impl<T> Member<T> {
             Role::Follower => {}
             _ if self.rank().is_none() => {
                 self.step_down(now_ms);
-                let acceptors = self.seat.acceptors.writers().iter();
+                let acceptors = self.routing.acceptors.writers().iter();
                 self.out.messages.extend(acceptors.map(|node| (*node, Message::Resigned)));
             }
             _ if is_new => self.stand(now_ms),
@@ -119,7 +119,7 @@ impl<T> Member<T> {
 
     /// See [`Acceptor::load`].
     pub fn load(&mut self, standing: Standing, journal: Journal, record_bytes: usize) {
-        assert_eq!(standing.version, self.seat.acceptors.version());
+        assert_eq!(standing.version, self.routing.acceptors.version());
         self.acceptor.load(standing, journal, record_bytes);
     }
 
@@ -152,6 +152,11 @@ impl<T> Member<T> {
     /// Notes that the connection to a node has closed.
     pub fn lost(&mut self, node: NodeId, now_ms: u64) {
         self.liveness.give_up(node, now_ms);
+    }
+
+    /// Asks the acceptors for the leader, which a node otherwise does only for a request.
+    pub fn find_leader(&mut self, now_ms: u64) {
+        self.sender.ask(&self.routing.acceptors, now_ms, &mut self.out);
     }
 
     /// Returns what the acceptors must be sent every [`crate::HEARTBEAT_MS`], if anything.
@@ -300,9 +305,9 @@ impl<T> Member<T> {
     /// Returns how many acceptors stand before this node, or `None` if it may not lead.
     fn rank(&self) -> Option<usize> {
         let (me, failed) = (self.id.node, self.liveness.node());
-        let nodes = self.seat.acceptors.readers().iter();
+        let nodes = self.routing.acceptors.readers().iter();
         let mut others = nodes.filter(|node| **node == me || Some(**node) != failed);
-        others.position(|node| *node == me).filter(|_| self.seat.may_lead)
+        others.position(|node| *node == me).filter(|_| self.routing.may_lead)
     }
 
     /// Becomes a candidate with a new ballot.
@@ -320,10 +325,10 @@ impl<T> Member<T> {
         }
         let known = known.unwrap_or_else(|| self.acceptor.journal().clone());
         self.round = self.round.max(self.acceptor.highest().round) + 1;
-        let version = self.seat.acceptors.version();
+        let version = self.routing.acceptors.version();
         let ballot = Ballot { version, round: self.round, proposer: self.id.nonce };
         let known = if known.position().ballot < ballot { known } else { Journal::default() };
-        let candidate = Candidate::new(self.id.node, ballot, self.seat.acceptors.clone(), known);
+        let candidate = Candidate::new(self.id.node, ballot, self.routing.acceptors.clone(), known);
         candidate.ask(&mut self.journal_out);
         self.role = Role::Candidate { candidate: candidate.into(), since_ms, is_incumbent };
     }
@@ -357,7 +362,7 @@ impl<T> Member<T> {
         if let Some(node) = self.liveness.node().filter(|_| self.acceptor.is_promising()) {
             self.liveness.hear(node, now_ms);
         }
-        self.sender.tick(&self.seat.acceptors, now_ms, &mut self.out);
+        self.sender.tick(&self.routing.acceptors, now_ms, &mut self.out);
         match &mut self.role {
             Role::Follower => {}
             Role::Candidate { candidate, since_ms, .. }
@@ -378,12 +383,12 @@ impl<T> Member<T> {
         if is_tick {
             self.tick(host);
         }
-        let is_turn = |rank| self.liveness.is_turn(rank, self.seat.silence_ms, now_ms);
+        let is_turn = |rank| self.liveness.is_turn(rank, self.routing.silence_ms, now_ms);
         if matches!(self.role, Role::Follower) && self.rank().is_some_and(is_turn) {
             self.stand(now_ms);
         }
         loop {
-            let (acceptors, acceptor) = (&self.seat.acceptors, &self.acceptor);
+            let (acceptors, acceptor) = (&self.routing.acceptors, &self.acceptor);
             let context = SendContext { acceptors, acceptor, now_ms, is_tick };
             self.sender.send(context, &mut self.out);
             is_tick = false;

@@ -46,8 +46,8 @@ pub(crate) struct Sender<T> {
     unsent: VecDeque<u64>,
     last_number: u64,
     last_copy: u64,
-    /// The floor that the leader was told.
-    told: u64,
+    /// The last floor that was sent to the leader.
+    sent_floor: u64,
     /// Since when requests have been pending without any reply.
     unanswered_ms: u64,
     asked_ms: Option<u64>,
@@ -56,7 +56,7 @@ pub(crate) struct Sender<T> {
 impl<T> Sender<T> {
     pub fn new(id: SenderId) -> Self {
         let (leader, relay, pending, unsent, asked_ms) = Default::default();
-        let [last_number, last_copy, told, unanswered_ms] = [0; 4];
+        let [last_number, last_copy, sent_floor, unanswered_ms] = [0; 4];
         Self {
             id,
             leader,
@@ -65,7 +65,7 @@ impl<T> Sender<T> {
             unsent,
             last_number,
             last_copy,
-            told,
+            sent_floor,
             unanswered_ms,
             asked_ms,
         }
@@ -89,7 +89,7 @@ impl<T> Sender<T> {
     pub fn learn(&mut self, (node, ballot): (NodeId, Ballot), witness: NodeId, now_ms: u64) {
         let known = self.leader.map(|(_, known)| known);
         if known < Some(ballot) {
-            (self.leader, self.relay, self.told) = (Some((node, ballot)), None, 0);
+            (self.leader, self.relay, self.sent_floor) = (Some((node, ballot)), None, 0);
             self.unanswered_ms = now_ms;
         } else if known == Some(ballot)
             && ![node, self.id.node].contains(&witness)
@@ -162,7 +162,7 @@ impl<T> Sender<T> {
         self.pending.iter().filter(|(_, one)| is_overdue(one)).map(|(number, _)| *number).collect()
     }
 
-    fn ask(&mut self, acceptors: &Acceptors, now_ms: u64, out: &mut Output<T>) {
+    pub fn ask(&mut self, acceptors: &Acceptors, now_ms: u64, out: &mut Output<T>) {
         if self.asked_ms.is_none_or(|asked_ms| now_ms >= asked_ms + ASK_MS) {
             self.asked_ms = Some(now_ms);
             out.messages.extend(acceptors.writers().iter().map(|node| (*node, Message::Who)));
@@ -180,7 +180,7 @@ impl<T> Sender<T> {
             return;
         };
         let floor = self.pending.keys().next().map_or(self.last_number + 1, |first| *first);
-        if self.unsent.is_empty() && !(is_tick && floor > self.told.max(1)) {
+        if self.unsent.is_empty() && !(is_tick && floor > self.sent_floor.max(1)) {
             return;
         }
         let sent_before = self.last_copy;
@@ -205,7 +205,7 @@ impl<T> Sender<T> {
                 }
             });
         }
-        self.told = floor;
+        self.sent_floor = floor;
     }
 }
 

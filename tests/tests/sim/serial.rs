@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use hyper::Method;
 use kvasir::planted::Planted;
+use kvasir_admin_api::{Status, Verdict};
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::sim::run;
 use serde_json::json;
@@ -274,5 +275,86 @@ fn owner_that_was_down_catches_up_and_tombstones_are_erased() {
         assert_eq!(db.erased(), 3 * 20, "only the leader removes an expired key");
         assert_eq!(script(&db, 2, "KEYS *; GET key0").await, "kept; ");
         assert!(db.replica(2, "redis-0", "kept").await.expect("it runs").found);
+    });
+}
+
+async fn status(db: &Database, host: usize) -> Status {
+    let response = db.admin(host, Method::GET, "/v1/status", None).await.expect("a response");
+    serde_json::from_slice(&response.body).expect("a status")
+}
+
+#[test]
+fn every_status_names_the_leader_and_the_verdict_counts_the_journal() {
+    run(async {
+        let mut db = cluster(9, (5, 5), &[]).await;
+        let old = leader(&db).await;
+        let mut ids = Vec::new();
+        for host in 0..5 {
+            ids.push(db.node_id(host).await);
+        }
+        let acceptors = status(&db, old).await.journal.expect("a journal").acceptors;
+        let holds = |host: &usize| acceptors.contains(&ids[*host]);
+        // This node holds no journal and gets no request, so nothing tells it of the leader.
+        let idle = (0..5).find(|host| !holds(host)).expect("two such nodes");
+        db.crash(idle, Crash::DropAll).await;
+        db.start(idle);
+        sleep_secs(10).await;
+        let journal = status(&db, idle).await.journal.expect("a journal");
+        assert_eq!((journal.leader.map(|one| one.node), journal.takeovers), (Some(ids[old]), 0));
+
+        db.crash(old, Crash::DropAll).await;
+        sleep_secs(40).await;
+        let (new, degraded) = (leader(&db).await, status(&db, idle).await);
+        let journal = degraded.journal.expect("a journal");
+        assert_eq!((journal.leader.map(|one| one.node), journal.takeovers), (Some(ids[new]), 1));
+        assert_eq!(degraded.safety.verdict, Verdict::Degraded);
+
+        db.crash(new, Crash::DropAll).await;
+        sleep_secs(40).await;
+        let Status { safety, journal, .. } = status(&db, idle).await;
+        assert_eq!(
+            (safety.verdict, journal.and_then(|one| one.leader)),
+            (Verdict::Unavailable, None)
+        );
+        let sentence = "all requests to bucket redis-0 (mode=serial) fail, since the journal has";
+        assert!(safety.sentence.contains(sentence), "{}", safety.sentence);
+    });
+}
+
+#[test]
+fn full_disks_refuse_values_and_accept_deletes() {
+    run(async {
+        let db = cluster(10, (3, 3), &[]).await;
+        db.for_each_number(0, 50, "SET key# #").await;
+        (0..3).for_each(|host| db.disk(host).use_up_space());
+        let mut replies = Vec::new();
+        for number in 0..20 {
+            replies.push(db.command(1, &format!("MSET new{number} 1 other{number} 1")).await);
+            sleep(Duration::from_millis(200)).await;
+        }
+        assert!(replies[19].starts_with("-MISCONF"), "{replies:?}");
+        for (number, reply) in replies.iter().enumerate() {
+            let count = db.command(2, &format!("EXISTS new{number} other{number}")).await;
+            assert_eq!(count, if reply == "OK" { "2" } else { "0" }, "{reply}");
+        }
+        assert_eq!(script(&db, 2, "DEL key0 key1; MGET key1 key2").await, "2;  2");
+        (0..3).for_each(|host| db.disk(host).set_capacity(None));
+        sleep_secs(10).await;
+        assert_eq!(script(&db, 0, "SET key1 again; MGET key0 key1").await, "OK;  again");
+    });
+}
+
+#[test]
+fn http_lists_the_latest_write_and_clears() {
+    run(async {
+        let db = cluster(11, (3, 3), &[]).await;
+        for number in 0..10 {
+            assert_eq!(db.command(0, &format!("SET key{number} 1")).await, "OK");
+            let path = ["/v1/kv/redis-0", "/v1/kv"][number % 2];
+            let listed = db.http(1, Method::GET, path, "").await.text();
+            assert!(listed.contains(&format!("key{number}")), "{listed}");
+        }
+        db.json(2, Method::POST, "/v1/buckets/redis-0/clear", "").await;
+        assert_eq!(script(&db, 0, "GET key9; DBSIZE").await, "; 0");
     });
 }

@@ -27,6 +27,7 @@ pub fn status(status: &Status, now_secs: u64, colour: bool) -> String {
     let mut parts = vec![colorize(&status.headline(), status.safety.verdict, colour)];
     parts.extend(status.summary().map(|summary| format!("  {summary}")));
     parts.extend(status.feature_level.as_ref().map(feature_level));
+    parts.extend(status.journal.iter().map(|journal| format!("  {journal}")));
     for operation in &status.operations {
         parts.push(format!(
             "  operation {} ({:?}): {:?}, {} of {} moves",

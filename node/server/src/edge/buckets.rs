@@ -71,6 +71,12 @@ pub trait Buckets {
         Box::pin(async { false })
     }
 
+    /// Waits until a listing of this bucket, or of all if the name is empty, would show every
+    /// acknowledged write. Only the mode `serial` stores them later. Returns false on failure.
+    fn settle(&self, _bucket: &[u8]) -> LocalBoxFuture<'_, bool> {
+        Box::pin(async { true })
+    }
+
     /// Checks that no restore lock closes the bucket to a request that claims to hold `lock_id`.
     ///
     /// # Errors

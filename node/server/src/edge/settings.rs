@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 use kvasir_admin_api::{BucketList, BucketResponse};
 use kvasir_commands::RequestBuilder;
-use kvasir_core::ring::{BucketName, Mode, RestoreLock, SettingsChange};
+use kvasir_core::ring::{BucketName, DATABASES, Mode, RestoreLock, SettingsChange};
 use tokio::time::Instant;
 
 use super::buckets::{Buckets, SettingsError};
@@ -141,6 +141,14 @@ impl Buckets for ClusterBuckets {
         Box::pin(async {
             self.shard.run(RequestBuilder::new(false).finish(), false).await.result.is_ok()
         })
+    }
+
+    fn settle(&self, bucket: &[u8]) -> LocalBoxFuture<'_, bool> {
+        let (_, serial) = self.databases();
+        let is_listed = |name: &str| bucket.is_empty() || bucket == name.as_bytes();
+        let is_needed =
+            (0..).zip(DATABASES).any(|(at, name)| serial >> at & 1 == 1 && is_listed(name));
+        Box::pin(async move { !is_needed || self.shard.settle().await.is_ok() })
     }
 
     fn check_restore_locks(

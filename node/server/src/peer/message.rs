@@ -125,7 +125,7 @@ pub enum Request {
     },
     /// One-way: a heartbeat of a shard's leader.
     Heartbeat(kvasir_shard::Message),
-    /// Reply after a while. The caller waits for its connection to close.
+    /// Reply after a while, with [`Reply::Backlog`]. The caller waits for its connection to close.
     Hold,
     /// Merge and sync the records of a shard's leader.
     Store(StoreFrame),
@@ -282,6 +282,8 @@ pub enum Reply {
         refused: Vec<usize>,
         is_full: bool,
     },
+    /// Present if the replying node leads the journal.
+    Backlog(Option<kvasir_shard::Backlog>),
 }
 
 impl From<Result<Option<Outranked>, Refusal>> for WriteAck {

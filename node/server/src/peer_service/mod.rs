@@ -146,7 +146,9 @@ impl PeerService {
                 self.shard.deliver(from, vec![message]);
                 Ok(Reply::Applied)
             }
-            Request::Hold => tokio::time::sleep(HOLD).map(|()| Ok(Reply::Applied)).await,
+            Request::Hold => {
+                tokio::time::sleep(HOLD).map(|()| Ok(Reply::Backlog(self.shard.backlog()))).await
+            }
             Request::Store(frame) => self.store(from, frame).await,
             Request::Changed(keys) => {
                 self.worker.watches.wake(&keys);

@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
-use super::handle::{Client, Input, Published, ShardHandle, ShardInbox};
+use super::handle::{Client, Input, ShardHandle, ShardInbox};
 use super::host::{JournalPlace, NodeHost};
 use super::journal::JournalDisk;
 use super::owners::{OwnerHealth, Owners};
@@ -80,11 +80,11 @@ impl ShardTask {
         let view = views.load();
         let Some(formed) = view.formed.clone() else { return };
         let place = JournalPlace::new(&view, &formed.ring);
-        let seat = place.seat(&view, &formed.ring, false);
+        let routing = place.routing(&view, &formed.ring, false);
         let watching = watch_leader(handle.clone(), views.clone(), worker.peers.clone());
         let mut driver = Driver {
-            acceptors: seat.acceptors.writers().to_vec(),
-            member: Member::new(self.sender, promise, self.limits, seat, 0),
+            acceptors: routing.acceptors.writers().to_vec(),
+            member: Member::new(self.sender, promise, self.limits, routing, 0),
             disk: Rc::new(JournalDisk { replica: worker.replica.clone(), views, files }),
             owners: Owners { worker, handle, health: Rc::<RefCell<OwnerHealth>>::default() },
             started: Instant::now(),
@@ -162,6 +162,7 @@ impl Driver {
                 messages.into_iter().for_each(|message| self.member.receive(from, message, host));
             }
             Input::ConnectionLost(node) => self.member.lost(node, host.now_ms),
+            Input::NoLeaderAnswers => self.member.find_leader(host.now_ms),
             Input::Loaded(load, record) => self.member.loaded(&load, record, host),
             Input::Stored { ticket, changes, is_stored } => {
                 changes.into_iter().for_each(|one| self.member.stored(ticket, one, is_stored));
@@ -178,12 +179,12 @@ impl Driver {
         (self.view, self.is_stopping) = (self.disk.views.load(), is_stopping);
         self.formed = self.view.formed.clone().unwrap_or_else(|| self.formed.clone());
         let place = JournalPlace::new(&self.view, &self.formed.ring);
-        let seat = place.seat(&self.view, &self.formed.ring, is_stopping);
-        self.acceptors = seat.acceptors.writers().to_vec();
+        let routing = place.routing(&self.view, &self.formed.ring, is_stopping);
+        self.acceptors = routing.acceptors.writers().to_vec();
         if std::mem::replace(&mut self.place, place) != self.place {
             self.unload();
         }
-        self.member.reseat(seat, self.now_ms());
+        self.member.reroute(routing, self.now_ms());
     }
 
     fn unload(&mut self) {
@@ -239,15 +240,16 @@ impl Driver {
         let (status, me) = (self.member.status(), self.view.me);
         let others = || self.acceptors.iter().copied().filter(|node| *node != me).collect();
         let heartbeat = self.member.heartbeat().map(|message| (message, others(), Instant::now()));
-        let before = std::mem::replace(
-            &mut *self.owners.handle.published(),
-            Published { status, heartbeat },
-        );
-        if let Some((node, ballot)) =
-            status.leader.filter(|_| status.leader != before.status.leader)
-        {
+        let mut published = self.owners.handle.published();
+        published.heartbeat = heartbeat;
+        let before = std::mem::replace(&mut published.status, status).leader;
+        let news = status.leader.filter(|_| status.leader != before);
+        let is_other = news.is_some_and(|(node, _)| before.is_none_or(|(old, _)| old != node));
+        published.leader_changes += u64::from(is_other && before.is_some());
+        drop(published);
+        if let Some((node, ballot)) = news {
             self.owners.health.borrow_mut().failing.clear();
-            if before.status.leader.is_none_or(|(previous, _)| previous != node) {
+            if is_other {
                 tracing::info!(leader = %node, "the Redis journal has a new leader");
             }
             let members = self.view.members.keys().filter(|other| node == me && **other != me);

@@ -2,12 +2,13 @@
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::version::Ballot;
 use kvasir_shard::{
-    Change, Failure, Load, Message, Refusal, RequestResult, Status, Ticket, Waited,
+    Backlog, Change, Failure, Load, Message, Refusal, RequestResult, Status, Ticket, Waited,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -16,6 +17,8 @@ use tokio::time::Instant;
 const QUEUED_MAX_BYTES: usize = 64 << 20;
 /// What a waiting message takes apart from its contents.
 const MESSAGE_BYTES: usize = 256;
+/// A leader that has not reported for this long is no longer shown.
+const REPORT_MAX_AGE: Duration = Duration::from_secs(1);
 
 pub(super) type Client = oneshot::Sender<RequestResult>;
 
@@ -24,6 +27,7 @@ pub(super) enum Input {
     Request { client: Client, request: Bytes, may_write: bool, arrived: Instant },
     Messages { from: NodeId, messages: Vec<Message>, bytes: usize },
     ConnectionLost(NodeId),
+    NoLeaderAnswers,
     Loaded(Load, Result<Bytes, String>),
     Stored { ticket: Ticket, changes: Vec<Change>, is_stored: bool },
 }
@@ -34,6 +38,10 @@ pub(super) struct Published {
     pub status: Status,
     /// With its recipients, and the time of the report.
     pub heartbeat: Option<(Message, Vec<NodeId>, Instant)>,
+    /// How often another node has become the leader.
+    pub leader_changes: u64,
+    /// The last report of a leader, which may be this node.
+    pub report: Option<(NodeId, Backlog, Instant)>,
 }
 
 struct Shared {
@@ -109,6 +117,21 @@ impl ShardHandle {
 
     pub fn status(&self) -> Status {
         self.published().status
+    }
+
+    /// Returns the backlog if this node leads.
+    pub fn backlog(&self) -> Option<Backlog> {
+        self.status().leading.map(|stats| stats.backlog)
+    }
+
+    /// Returns the leader, if one has recently reported to this node.
+    pub fn leader(&self) -> Option<(NodeId, Backlog)> {
+        let (node, backlog, at) = self.published().report?;
+        (at.elapsed() < REPORT_MAX_AGE).then_some((node, backlog))
+    }
+
+    pub fn leader_changes(&self) -> u64 {
+        self.published().leader_changes
     }
 
     pub(super) fn published(&self) -> MutexGuard<'_, Published> {

@@ -2,17 +2,15 @@
 
 use std::cell::RefCell;
 
-use kvasir_core::ring::{DATABASES, Partition, Ring};
+use kvasir_core::ring::{DATABASES, JOURNAL_KEY, Partition, Ring};
 use kvasir_journal::{Acceptors, Standing};
-use kvasir_shard::{JournalSeat, Key, Refusal};
+use kvasir_shard::{JournalRouting, Key, Refusal};
 use kvasir_storage::TableKey;
 
 use super::owners::OwnerHealth;
 use crate::peer::Route;
 use crate::replica::{ClusterView, ReplicaRole};
 
-/// The key of shard 0's journal, in the bucket with the empty name.
-const JOURNAL_KEY: &[u8] = b"j\0";
 /// How long a leader may be silent, within a data center and between several.
 const SILENCE_MS: u64 = 150;
 const REMOTE_SILENCE_MS: u64 = 300;
@@ -87,13 +85,13 @@ impl JournalPlace {
     }
 
     /// A node that stops leaves the lead to another acceptor, if one is up.
-    pub fn seat(&self, view: &ClusterView, ring: &Ring, is_stopping: bool) -> JournalSeat {
+    pub fn routing(&self, view: &ClusterView, ring: &Ring, is_stopping: bool) -> JournalRouting {
         let acceptors = owners(ring, self.route.partition);
         let slots = ring.slots(self.route.partition);
         let is_local = slots.iter().all(|slot| slot.datacenter == slots[0].datacenter);
         let has_successor =
             acceptors.readers().iter().any(|node| *node != view.me && view.rank(*node) == 0);
-        JournalSeat {
+        JournalRouting {
             may_lead: self.standing.reads
                 && view.not_serving_reason.is_none()
                 && !view.lacks_time

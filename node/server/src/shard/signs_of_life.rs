@@ -8,7 +8,7 @@ use kvasir_shard::HEARTBEAT_MS;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::handle::{Input, ShardHandle};
-use crate::peer::{CallError, Peers, Request};
+use crate::peer::{CallError, Peers, Reply, Request};
 use crate::replica::SharedView;
 
 /// Heartbeats go on for this long while the member makes no progress.
@@ -35,17 +35,32 @@ pub async fn send_heartbeats(handle: ShardHandle, views: Arc<SharedView>, peers:
     }
 }
 
-/// Keeps a call open at the leader. It fails at once when that process ends.
+/// Keeps a call open at the leader. It fails at once when that process ends, and otherwise brings
+/// the leader's backlog.
 pub(super) async fn watch_leader(handle: ShardHandle, views: Arc<SharedView>, peers: Rc<Peers>) {
     loop {
         let view = views.load();
-        let leader = handle.status().leader.map(|(node, _)| node).filter(|node| *node != view.me);
-        if let Some((node, member)) = leader.and_then(|node| view.members.get_key_value(&node)) {
-            let deadline = Instant::now() + 2 * HOLD;
-            match peers.call(*node, &member.peer_address, None, Request::Hold, deadline).await {
-                Ok(_) | Err(CallError::Deadline { .. }) => {}
-                Err(_) => handle.send(Input::ConnectionLost(*node)),
+        let leader = handle.status().leader.and_then(|(node, _)| view.members.get_key_value(&node));
+        let backlog = match leader {
+            None => None,
+            Some((node, _)) if *node == view.me => handle.backlog(),
+            Some((node, member)) => {
+                let deadline = Instant::now() + 2 * HOLD;
+                match peers.call(*node, &member.peer_address, None, Request::Hold, deadline).await {
+                    Ok(Reply::Backlog(backlog)) => backlog,
+                    Ok(_) | Err(CallError::Deadline { .. }) => None,
+                    Err(_) => {
+                        handle.send(Input::ConnectionLost(*node));
+                        None
+                    }
+                }
             }
+        };
+        match leader.zip(backlog) {
+            Some(((node, _), backlog)) => {
+                handle.published().report = Some((*node, backlog, Instant::now()));
+            }
+            None => handle.send(Input::NoLeaderAnswers),
         }
         sleep(RETRY_PAUSE).await;
     }

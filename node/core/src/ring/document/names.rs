@@ -16,6 +16,9 @@ pub const DATABASES: [&str; 16] = [
     "redis-8", "redis-9", "redis-10", "redis-11", "redis-12", "redis-13", "redis-14", "redis-15",
 ];
 
+/// The key of the journal of the Redis databases, in the bucket with the empty name.
+pub const JOURNAL_KEY: &[u8] = b"j\0";
+
 impl std::borrow::Borrow<[u8]> for BucketName {
     fn borrow(&self) -> &[u8] {
         &self.0

@@ -16,7 +16,7 @@ use crate::quorum::{ConsistencyLevel, QuorumProgress, QuorumTally};
 use crate::ring::document::progress::{MoveRecord, MoveStage, OperationProgress};
 use crate::ring::document::record::{Operation, OperationKind, OperationState};
 use crate::ring::document::slot::Slot;
-use crate::ring::document::{Document, PartitionEntry};
+use crate::ring::document::{Document, Mode, PartitionEntry};
 use crate::ring::moves::{Resize, SlotStage};
 use crate::ring::partition::Partition;
 
@@ -125,6 +125,7 @@ impl Casualties {
         let levels = document
             .buckets
             .values()
+            .filter(|settings| settings.mode != Mode::Serial)
             .chain([&document.defaults])
             .map(|settings| (settings.w, settings.sloppy));
         let levels = BTreeSet::from_iter(levels.chain([(ConsistencyLevel::Quorum, false)]));

@@ -123,6 +123,7 @@ impl AdminBackend for FakeBackend {
             access: None,
             feature_level: None,
             cut_off: false,
+            journal: None,
             wrong_clocks: Default::default(),
             nodes: vec![],
             operations: vec![],

@@ -436,6 +436,11 @@ impl Api {
         let _permit = self.gate.enter(SINGLE_WEIGHT)?;
         let coordinator = self.coordinator.clone();
         let conditions = headers::list_conditions(&head.headers, query.part.is_some())?;
+        let is_first_page = query.cursor.is_none();
+        if is_first_page && query.sloppy != Some(true) && !self.buckets.settle(&bucket).await {
+            let detail = "the latest writes to a Redis database have not reached their owners";
+            return Err(Problem::new(Code::OwnersUnreachable, detail).retry_after_ms(1_000));
+        }
         let listing = Listing { coordinator, bucket, query, conditions, timeout, authorize };
         listing.respond(is_ndjson, &self.lists, &self.stats).await
     }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::redis::{KeyCommand, KeyOp, OpResult};
-use kvasir_core::ring::{BucketName, DATABASES, Mode, SettingsChange};
+use kvasir_core::ring::{BucketError, BucketName, DATABASES, Mode, SettingsChange};
 use tokio::sync::{Mutex, Semaphore};
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -197,6 +197,14 @@ impl RedisPort {
                 Err(SettingsError::Busy | SettingsError::Races(_)) if Instant::now() < deadline => {
                     sleep(CREATE_RETRY_INTERVAL).await;
                 }
+                // Another node has created it, and its document is about to arrive.
+                Err(SettingsError::Refused(BucketError::ModeFixed {
+                    mode: Mode::Redis | Mode::Serial,
+                    ..
+                })) => match Instant::now() < deadline {
+                    true => sleep(CREATE_RETRY_INTERVAL).await,
+                    false => return Err(mode_changed()),
+                },
                 Err(error) => return Err(error.into()),
             }
         }

@@ -7,7 +7,7 @@ use kvasir_core::version::{Ballot, BatchInfo, Position};
 use kvasir_journal::effects::SenderId;
 use kvasir_journal::{Journal, Standing, Write};
 use kvasir_models::random::Rng;
-use kvasir_shard::{Host, JournalSeat, Key, Limits, Member, Refusal};
+use kvasir_shard::{Host, JournalRouting, Key, Limits, Member, Refusal};
 
 use super::Weakness;
 use super::world::{Event, World, id, index};
@@ -116,9 +116,9 @@ impl Node {
 }
 
 impl World {
-    fn seat(&self, node: usize) -> JournalSeat {
+    fn routing(&self, node: usize) -> JournalRouting {
         let entry = self.partition.entry(self.nodes[node].disk.document);
-        JournalSeat { acceptors: entry.acceptors(), may_lead: true, silence_ms: 150 }
+        JournalRouting { acceptors: entry.acceptors(), may_lead: true, silence_ms: 150 }
     }
 
     /// Returns what a node's replica may do under its own document.
@@ -128,14 +128,14 @@ impl World {
     }
 
     pub fn start(&mut self, node: usize) {
-        let (seat, nonce) = (self.seat(node), self.rng.draw());
+        let (routing, nonce) = (self.routing(node), self.rng.draw());
         let one = &mut self.nodes[node];
         one.disk.boot += 1;
         let forgets = self.weakness == Some(Weakness::ForgetPromise);
         let promise = if forgets { Ballot::default() } else { one.disk.promise };
         let sender = SenderId { node: id(node), life: one.disk.boot, nonce };
         let limits = Limits { cache_bytes: one.cache_bytes, value_max_bytes: 1 << 20 };
-        one.member = Some(Member::new(sender, promise, limits, seat, self.now_ms));
+        one.member = Some(Member::new(sender, promise, limits, routing, self.now_ms));
         (one.journal, one.unsynced_promise) = (one.disk.journal.clone(), None);
         one.is_disk_busy = false;
         one.unload();
@@ -174,12 +174,12 @@ impl World {
             (one.journal, one.disk.journal) = Default::default();
             one.disk.records.clear();
         }
-        let (seat, standing, now_ms) = (self.seat(node), self.standing(node), self.now_ms);
+        let (routing, standing, now_ms) = (self.routing(node), self.standing(node), self.now_ms);
         let one = &mut self.nodes[node];
         let known = one.member.as_ref().unwrap().accepted().clone();
         one.unload();
         let member = one.member.as_mut().unwrap();
-        member.reseat(seat, now_ms);
+        member.reroute(routing, now_ms);
         if self.weakness == Some(Weakness::NoReload) {
             member.load(standing, known, 0);
             one.needs_load = false;

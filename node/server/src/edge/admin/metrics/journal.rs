@@ -9,11 +9,11 @@ impl MetricsPage {
         let leading = status.leading.unwrap_or_default();
         for (name, help, value) in [
             ("leader", "1 if this node leads the journal.", status.leading.is_some().into()),
-            ("bytes", "Size of the journal, at its leader.", leading.journal_bytes),
+            ("bytes", "Size of the journal, at its leader.", leading.backlog.journal_bytes),
             (
                 "unstored_keys",
                 "Keys whose last change is not yet on a majority of their owners, at the leader.",
-                leading.unstored_keys,
+                leading.backlog.unstored_keys,
             ),
             ("cached_keys", "Keys in the leader's cache.", leading.cached_keys),
             ("cached_bytes", "Estimated memory of the leader's cache.", leading.cached_bytes),

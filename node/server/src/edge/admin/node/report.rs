@@ -5,10 +5,12 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use kvasir_admin_api::assemble::StatusInputs;
 use kvasir_admin_api::{
-    DiskDamage, HandoffLoad, NodeLoad, PressureLoad, ReclaimBlocker, ReclaimLoad, Status, TlsStatus,
+    DiskDamage, HandoffLoad, JournalLeader, JournalStatus, NodeLoad, PressureLoad, ReclaimBlocker,
+    ReclaimLoad, Status, TlsStatus,
 };
 use kvasir_core::id::NodeId;
 use kvasir_core::reclaim::BlockReason;
+use kvasir_core::ring::JOURNAL_KEY;
 use kvasir_core::ring::operation::reports::{MoveReport, nodes_to_poll};
 use kvasir_storage::StoreStats;
 
@@ -43,6 +45,7 @@ pub fn status(
     let mut status = Status {
         tls: shared.tls.as_deref().map(tls),
         feature_level: feature_level::status(control),
+        journal: journal(shared),
         cut_off: shared.views.load().is_cut_off,
         wrong_clocks: control.timekeeping.borrow().wrong_clocks.clone(),
         ..inputs.status_with(reports)
@@ -53,6 +56,20 @@ pub fn status(
         status.recovery = Some(status.recover_request(formed.ring.document(), reports));
     }
     Status { next: status.advice(), ..status }
+}
+
+fn journal(shared: &NodeContext) -> Option<JournalStatus> {
+    let formed = shared.views.load().formed.clone().filter(|one| one.serial_databases != 0)?;
+    let owners = formed.ring.owners(formed.ring.locate(b"", JOURNAL_KEY).1);
+    Some(JournalStatus {
+        acceptors: owners.iter().map(|owner| owner.node).collect(),
+        leader: shared.shard.leader().map(|(node, backlog)| JournalLeader {
+            node,
+            unstored_keys: backlog.unstored_keys as u64,
+            journal_bytes: backlog.journal_bytes as u64,
+        }),
+        takeovers: shared.shard.leader_changes(),
+    })
 }
 
 /// Returns the members to ask for their lost replicas: `all`, or this node, those known to have some,
