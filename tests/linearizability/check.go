@@ -49,7 +49,7 @@ func check(l *load, faults []fault, folder string) (verdicts []verdict) {
 	model, end := sequential.ToModel(), l.now()
 	const row = "%-15v %9v %8v %8v %8v %5v %17v\n"
 	fmt.Printf(row, "workload", "succeeded", "aborted", "refused", "unknown", "keys", "not linearizable")
-	for _, w := range workloads {
+	for _, w := range l.workloads {
 		v := verdict{workload: w, keys: len(l.keys[w])}
 		for _, k := range l.keys[w] {
 			for _, r := range k.records {

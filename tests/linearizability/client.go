@@ -22,6 +22,9 @@ var (
 	errUnexpected = errors.New("unexpected reply")
 )
 
+// The reply to RENAME, which is a result like any other.
+const noSuchKey = "ERR no such key"
+
 // A client makes one request at a time to one node. It speaks RESP itself, because libraries send commands again.
 type client struct {
 	id, node int
@@ -97,7 +100,9 @@ func (c *connection) read() (string, error) {
 	switch {
 	case kind == '+' || kind == ':':
 		return rest, nil
-	case kind == '-' && (strings.HasPrefix(rest, "TRYAGAIN") || strings.HasPrefix(rest, "LOADING")):
+	case kind == '-' && rest == noSuchKey:
+		return rest, nil
+	case kind == '-' && (strings.HasPrefix(rest, "TRYAGAIN") || strings.HasPrefix(rest, "NOTRUN") || strings.HasPrefix(rest, "LOADING")):
 		return "", fmt.Errorf("%w: %s", errRefused, rest)
 	case kind == '-' && strings.HasPrefix(rest, "UNKNOWN"):
 		return "", errors.New(rest)

@@ -142,6 +142,9 @@ func (c *cluster) processOf(node int) (process *os.Process) {
 // declaration returns the arguments of the command that sets up a bucket.
 func (b *bucket) declaration(planted bool) []string {
 	arguments := []string{"bucket", "set", b.name, "--server", httpAddress(0), "--durability", "group"}
+	if b.mode != "" {
+		return append(arguments, "--mode", b.mode)
+	}
 	if b == merging || b == siblings || planted {
 		// Plain reads are linearizable only without fallback replicas. The other buckets never use them.
 		arguments = append(arguments, "--sloppy", "false")

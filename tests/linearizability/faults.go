@@ -35,6 +35,8 @@ type fault struct {
 	from, to time.Duration
 }
 
+func (f fault) overlaps(r record) bool { return r.returned >= f.from && r.called <= f.to }
+
 // injectFaults goes through all kinds in random order, again and again for two thirds of the time. The join comes last,
 // because the console takes no commands until it is done.
 func injectFaults(c *cluster, l *load, random *rand.Rand, duration time.Duration) (faults []fault) {
@@ -121,7 +123,7 @@ func judgeFaults(faults []fault, records []record) error {
 	for _, f := range faults {
 		var succeeded, failed int
 		for _, r := range records {
-			if r.returned < f.from || r.called > f.to {
+			if !f.overlaps(r) {
 				continue
 			}
 			if r.outcome == answered {

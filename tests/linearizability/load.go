@@ -60,11 +60,14 @@ type version struct{ value, etag string }
 
 // A load is the clients and all that they recorded.
 type load struct {
-	planted bool
-	began   time.Time
-	clients int
-	stopped atomic.Bool
-	running sync.WaitGroup
+	workloads []*workload
+	// Added to the timeout of every Redis command.
+	extraTime time.Duration
+	planted   bool
+	began     time.Time
+	clients   int
+	stopped   atomic.Bool
+	running   sync.WaitGroup
 
 	mutex sync.Mutex
 	// The last key of each workload is the one in use.
@@ -73,10 +76,10 @@ type load struct {
 	complained map[string]error
 }
 
-func newLoad(planted bool) *load {
-	l := &load{planted: planted, began: time.Now(), complained: map[string]error{}}
+func newLoad(workloads []*workload, planted bool) *load {
+	l := &load{workloads: workloads, planted: planted, began: time.Now(), complained: map[string]error{}}
 	l.keys, l.succeeded = map[*workload][]*key{}, map[*workload]map[string]bool{}
-	for _, w := range workloads {
+	for _, w := range l.workloads {
 		l.succeeded[w] = map[string]bool{}
 	}
 	return l
@@ -86,7 +89,7 @@ func (l *load) now() time.Duration { return time.Since(l.began) }
 
 // spawn runs a new client of a node.
 func (l *load) spawn(node int, work func(*client)) {
-	c := &client{id: l.clients, node: node, load: l, redis: map[*bucket]*connection{}}
+	c := &client{id: l.clients, node: node, load: l, extraTime: l.extraTime, redis: map[*bucket]*connection{}}
 	c.random = rand.New(rand.NewSource(*seed<<8 + int64(c.id)))
 	c.http = http.Client{Timeout: clientTimeout, Transport: &http.Transport{}}
 	l.clients++
@@ -102,7 +105,7 @@ func (l *load) addClients(node int) {
 	for i := 0; i < clientsPerNode; i++ {
 		l.spawn(node, func(c *client) {
 			for !l.stopped.Load() {
-				w := workloads[c.random.Intn(len(workloads))]
+				w := l.workloads[c.random.Intn(len(l.workloads))]
 				command := w.commands[c.random.Intn(len(w.commands))]
 				if l.planted && command.needsAtomic {
 					continue
@@ -141,7 +144,7 @@ func (l *load) readAll() {
 			}
 		})
 	}
-	for _, w := range workloads {
+	for _, w := range l.workloads {
 		for _, k := range l.keys[w] {
 			keys <- k
 		}

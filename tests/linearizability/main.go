@@ -1,10 +1,10 @@
 // Checks with Porcupine that atomic operations on one key are linearizable, on real nodes under faults.
 //
-//	go run . [-seconds N] [-seed N] [-only faults|planted|shapes] KVASIR
+//	go run . [-seconds N] [-seed N] [-only faults|planted|shapes|serial] KVASIR
 //
 // A second run turns atomic operations off, and the checker must then find violations. The seed fixes the faults and the
 // clients' random numbers, but not the timing, so a failure may need several runs to return. A third run changes the
-// replication factors and data centers.
+// replication factors and data centers. A fourth checks requests on several keys, in a database of mode `serial`.
 package main
 
 import (
@@ -15,6 +15,7 @@ import (
 	"math/rand"
 	"os"
 	"os/signal"
+	"slices"
 	"syscall"
 	"time"
 )
@@ -23,7 +24,7 @@ var (
 	seconds  = flag.Int("seconds", 30, "how long to inject faults; each kind occurs at least once, which may take longer")
 	seed     = flag.Int64("seed", 1, "of the faults and the clients")
 	basePort = flag.Int("base-port", 19100, "of the cluster")
-	only     = flag.String("only", "", "make just one run: faults, planted or shapes")
+	only     = flag.String("only", "", "make just one run: faults, planted, shapes or serial")
 	large    = flag.Bool("large", false, "under faults, treat every collection as large, with a cache for only a few")
 )
 
@@ -36,7 +37,7 @@ const (
 
 func main() {
 	flag.Parse()
-	if flag.NArg() != 1 || (*only != "" && *only != "faults" && *only != "planted" && *only != "shapes") {
+	if flag.NArg() != 1 || !slices.Contains([]string{"", "faults", "planted", "shapes", "serial"}, *only) {
 		fmt.Fprintln(os.Stderr, "usage: linearizability [options] KVASIR")
 		flag.PrintDefaults()
 		os.Exit(2)
@@ -57,6 +58,10 @@ func main() {
 	if wanted("shapes") {
 		fmt.Println("from 1 replica to 3, 5, 3, 3+3 and another data center")
 		err = inFolder(func(folder string) error { return runShapes(ctx, flag.Arg(0), folder) })
+	}
+	if wanted("serial") {
+		fmt.Println("several keys in a database of mode serial, under faults of its leader")
+		err = inFolder(func(folder string) error { return runSerial(ctx, flag.Arg(0), folder) })
 	}
 	if err != nil {
 		fmt.Fprintf(os.Stderr, "FAILED with -seed %d:\n%v\n", *seed, err)
@@ -87,7 +92,7 @@ func run(ctx context.Context, binary, folder string, planted bool) error {
 		return err
 	}
 
-	load := newLoad(planted)
+	load := newLoad(workloads, planted)
 	for node := 0; node < nodes; node++ {
 		load.addClients(node)
 	}

@@ -28,7 +28,7 @@ func runShapes(ctx context.Context, binary, folder string) error {
 	if s.err != nil {
 		return s.err
 	}
-	load := newLoad(false)
+	load := newLoad(workloads, false)
 	load.addClients(0)
 	for _, step := range []struct {
 		nodes   int

@@ -14,6 +14,8 @@ type bucket struct {
 	atomic string
 	// Empty for the default, `quorum`.
 	w string
+	// Empty for the default.
+	mode string
 }
 
 var (

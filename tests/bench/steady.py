@@ -1,0 +1,93 @@
+"""Full load on a Redis database of mode `serial`, for an hour; for `tests/run bench steady`.
+
+Three nodes have their defaults. 64 connections read and write 200,000 strings of 200 B, while another writes a value of
+16 MiB and reads it back, once a second. Each row covers a twelfth of the time.
+
+The run fails on an error, on a second takeover, or if a node's highest memory in the last third of the time is a quarter
+above that in the middle third.
+"""
+
+import os
+import re
+import socket
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from harness import (
+    ADMIN,
+    BASE_PORT,
+    HOST,
+    SERIAL,
+    argument_parser,
+    encode,
+    executable,
+    kvasir,
+    metrics,
+    positive,
+    print_row,
+    print_versions,
+    run_main,
+    table,
+)
+from throughput import System
+
+NODES, ROWS, KEYS = 3, 12, 200_000
+LARGE_BYTES, LARGE_KEYS = 16 << 20, 4
+
+
+def write_large_values(server, seconds):
+    value, end = os.urandom(LARGE_BYTES), time.monotonic() + seconds
+    for number in range(int(seconds)):
+        began, key = time.monotonic(), f"large-{number % LARGE_KEYS}"
+        if began > end:
+            break
+        with socket.create_connection((HOST, server.port + number % NODES), 60) as client, client.makefile("rb") as replies:
+            client.sendall(encode("SET", key, value) + encode("GET", key))
+            for expected in b"+OK\r\n", b"$%d\r\n" % len(value):
+                if (line := replies.readline()) != expected:
+                    raise RuntimeError(f"a large value got {line!r}")
+            if replies.read(len(value)) != value:
+                raise RuntimeError("a large value has changed")
+        time.sleep(max(0, began + 1 - time.monotonic()))
+
+
+def take_peaks(server):
+    """Returns the highest resident memory of each node since the last call, in MiB."""
+    peaks = []
+    for pid in sorted(server.nodes()):
+        peaks.append(int(re.search(r"VmHWM:\s+(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) / 1024)
+        Path(f"/proc/{pid}/clear_refs").write_text("5")
+    return peaks
+
+
+def takeovers():
+    return sum(metrics(BASE_PORT + ADMIN + node)["kvasir_journal_takeovers_total"] for node in range(NODES))
+
+
+def main():
+    parser = argument_parser(__doc__)
+    parser.add_argument("--client", type=executable, metavar="FILE", required=True, help="kvasir-bench; tests/run builds it")
+    parser.add_argument("--minutes", **positive(float, 60, "the length of the load"))
+    args = parser.parse_args()
+    print_versions(args.kvasir)
+    seconds, memory = args.minutes * 60 / ROWS, []
+    with kvasir(args.kvasir, NODES, settings=[SERIAL]) as server, ThreadPoolExecutor() as threads:
+        system = System(args.client, [server], [server.port + node for node in range(NODES)])
+        system.measure(f"--workload set --keys {KEYS} --fill")
+        before = takeovers()
+        table("Under load", ["Minute", "Requests/s", "p99, ms", "Takeovers", "Highest memory of each node, MiB"])
+        for row in range(1, ROWS + 1):
+            large = threads.submit(write_large_values, server, seconds)
+            sample = system.measure(f"--workload mixed --keys {KEYS} --seconds {seconds}")
+            large.result()
+            memory.append(take_peaks(server))
+            count, peaks = takeovers() - before, ", ".join(f"{peak:.0f}" for peak in memory[-1])
+            print_row(f"{row * seconds / 60:.1f}", f"{sample.rate:,.0f}", f"{sample.p99_ms:.1f}", f"{count:.0f}", peaks)
+    middle, last = (max(map(max, memory[start : start + ROWS // 3])) for start in (ROWS // 3, ROWS // 3 * 2))
+    if count > 1 or last > 1.25 * middle:
+        raise RuntimeError(f"{count:.0f} takeovers, and the highest memory went from {middle:.0f} to {last:.0f} MiB")
+
+
+if __name__ == "__main__":
+    run_main(main)
