@@ -1,10 +1,12 @@
-//! A sequential specification of the atomic operations on one key, independent of the node's code.
+//! A sequential specification of the atomic operations on one key or on a few strings,
+//! independent of the node's code.
 
 use std::collections::BTreeMap;
 
 use kvasir_models::linearizability::{Operation, is_linearizable};
 
-/// The fields of a hash or the members of a set. A string is the field with the empty name.
+/// The fields of a hash or the members of a set. A string is the field with the empty name, and
+/// each of several strings is a field.
 type State = BTreeMap<String, String>;
 
 /// The text of a null reply.
@@ -34,6 +36,26 @@ pub enum Call {
     Exchange { expected: String, new: Option<String>, weak: bool },
     /// Pops and returns any member, then adds this one.
     Rotate(String),
+    /// Sets several fields. Returns `OK`.
+    StoreAll(Vec<(String, String)>),
+    /// Sets several fields if none of them exists. Returns 1 or 0.
+    CreateAll(Vec<(String, String)>),
+    /// Moves the value of the first field to the second.
+    Rename(String, String),
+    /// Makes these calls in one step, and joins their replies.
+    Transaction(Vec<Call>),
+    /// Makes the second call if the first would give this reply. It may also return nil instead.
+    Watched(Box<(Call, String, Call)>),
+}
+
+impl Call {
+    pub fn may_write(&self) -> bool {
+        match self {
+            Self::Get(_) | Self::GetAll => false,
+            Self::Transaction(calls) => calls.iter().any(Self::may_write),
+            _ => true,
+        }
+    }
 }
 
 /// A call and its reply, which is `None` if the outcome is unknown.
@@ -93,6 +115,45 @@ fn outcomes(before: &State, call: &Call) -> Vec<(State, String)> {
                 (state, or_nil(popped))
             }));
         }
+        _ => return outcomes_on_several(state, call),
     };
     vec![(state, reply)]
+}
+
+fn outcomes_on_several(mut state: State, call: &Call) -> Vec<(State, String)> {
+    let reply = match call.clone() {
+        Call::CreateAll(pairs) if pairs.iter().any(|(name, _)| state.contains_key(name)) => "0",
+        Call::CreateAll(pairs) => {
+            state.extend(pairs);
+            "1"
+        }
+        Call::StoreAll(pairs) => {
+            state.extend(pairs);
+            "OK"
+        }
+        Call::Rename(from, to) => match state.remove(&from) {
+            Some(value) => {
+                state.insert(to, value);
+                "OK"
+            }
+            None => "-ERR no such key",
+        },
+        Call::Transaction(calls) => {
+            let step = |call| {
+                let (after, reply) = outcomes(&state, call).remove(0);
+                state = after;
+                reply
+            };
+            let reply = Vec::from_iter(calls.iter().map(step)).join(" ");
+            return vec![(state, reply)];
+        }
+        Call::Watched(watched) => {
+            let (read, seen, write) = *watched;
+            let holds = outcomes(&state, &read)[0].1 == seen;
+            let written = if holds { outcomes(&state, &write) } else { Vec::new() };
+            return [written, vec![(state, NIL.to_string())]].concat();
+        }
+        _ => unreachable!("{call:?} uses one field"),
+    };
+    vec![(state, reply.to_string())]
 }

@@ -52,6 +52,18 @@ impl RedisClient {
         Self { dial, timeout, connections: RefCell::default() }
     }
 
+    /// Like the pools of real clients, first discards a connection that the node has closed.
+    pub fn is_connected(&self, server: &str) -> bool {
+        let is_closed = |idle: &mut Connection| {
+            idle.fill_buf().now_or_never().is_some_and(|read| read.is_ok_and(<[u8]>::is_empty))
+        };
+        let mut connections = self.connections.borrow_mut();
+        if connections.get_mut(server).is_some_and(is_closed) {
+            connections.remove(server);
+        }
+        connections.contains_key(server)
+    }
+
     /// Pipelines the commands and reads a reply for each. The error shows whether anything was
     /// sent.
     pub async fn send(
@@ -60,12 +72,8 @@ impl RedisClient {
         commands: &[Vec<Bytes>],
     ) -> std::result::Result<Vec<Reply>, SendError> {
         let deadline = Instant::now() + self.timeout;
-        let mut existing = self.connections.borrow_mut().remove(server);
-        // Like the pools of real clients, discards a connection that the node has closed.
-        let is_closed = |idle: &mut Connection| {
-            idle.fill_buf().now_or_never().is_some_and(|read| read.is_ok_and(<[u8]>::is_empty))
-        };
-        existing.take_if(is_closed);
+        self.is_connected(server);
+        let existing = self.connections.borrow_mut().remove(server);
         let mut connection = match existing {
             Some(connection) => connection,
             None => match timeout_at(deadline, self.dial.dial(server)).await {

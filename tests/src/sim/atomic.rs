@@ -7,7 +7,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::future::{join, join_all};
 use hyper::Method;
 use kvasir_client::SendError;
@@ -17,19 +16,15 @@ use rand::{RngExt, SeedableRng};
 use tokio::time::{Instant, sleep};
 
 use super::fault_runner::{CLIENT_TIMEOUT, FaultRunner};
+use super::histories::{Histories, Outcome, send};
 use super::moving::Operator;
 use super::scenario::Scenario;
 use super::script::Fault;
-use crate::check::linearizable::{Call, NIL, RecordedCall, is_valid_history};
+use crate::check::linearizable::{Call, NIL};
 use crate::load::http::HttpRequest;
-use crate::load::resp::Reply;
 use crate::load::{HttpClient, RedisClient};
 
 const CLIENTS: u64 = 8;
-/// A key is replaced by a new one after this many unknown outcomes, or `OPERATIONS_MAX` operations,
-/// to keep its linearizability check fast.
-const UNKNOWN_MAX: usize = 4;
-const OPERATIONS_MAX: usize = 300;
 const COMPARE_AND_SET_SCRIPT: &str = "if (redis.call('GET', KEYS[1]) or 'nil') ~= ARGV[1] then return 0 end redis.call('SET', KEYS[1], ARGV[2]) return 1";
 const TAKE_FIELD_SCRIPT: &str = "local value = redis.call('HGET', KEYS[1], ARGV[1]) redis.call('HDEL', KEYS[1], ARGV[1]) return value";
 
@@ -66,7 +61,7 @@ impl Scenario {
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug)]
 enum Workload {
     Text,
     Hash,
@@ -79,44 +74,6 @@ enum Workload {
 const WORKLOADS: [Workload; 5] =
     [Workload::Text, Workload::Hash, Workload::Set, Workload::Http, Workload::Counters];
 
-enum Outcome {
-    Replied(String),
-    Rejected,
-    Unknown,
-}
-
-#[derive(Default)]
-struct Histories {
-    /// The key currently in use for each workload and key number.
-    current: BTreeMap<(Workload, u32), String>,
-    keys: BTreeMap<String, Vec<RecordedCall>>,
-    outcomes: [u64; 3],
-    /// A logical clock that orders starts and ends, even within one millisecond.
-    clock: u64,
-}
-
-impl Histories {
-    fn tick(&mut self) -> u64 {
-        self.clock += 1;
-        self.clock
-    }
-
-    fn key(&mut self, workload: Workload, number: u32) -> String {
-        let is_usable = |history: &Vec<RecordedCall>| {
-            history.len() < OPERATIONS_MAX
-                && history.iter().filter(|operation| operation.optional).count() < UNKNOWN_MAX
-        };
-        match self.current.get(&(workload, number)) {
-            Some(key) if self.keys.get(key).is_none_or(is_usable) => key.clone(),
-            _ => {
-                let key = format!("{workload:?}-{number}-{}", self.tick());
-                self.current.insert((workload, number), key.clone());
-                key
-            }
-        }
-    }
-}
-
 struct Client<'a> {
     redis: RedisClient,
     http: HttpClient,
@@ -127,17 +84,6 @@ struct Client<'a> {
     plain_reads: bool,
 }
 
-fn text(reply: Reply) -> String {
-    match reply {
-        Reply::Simple(word) => word,
-        Reply::Error(message) => format!("-{message}"),
-        Reply::Number(number) => number.to_string(),
-        Reply::Bytes(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-        Reply::Null => NIL.to_string(),
-        Reply::Array(replies) => Vec::from_iter(replies.into_iter().map(text)).join(" "),
-    }
-}
-
 impl Client<'_> {
     /// Runs a request, records it in the key's history and returns its reply.
     async fn record(
@@ -146,21 +92,7 @@ impl Client<'_> {
         call: Call,
         request: impl Future<Output = Outcome>,
     ) -> Option<String> {
-        let start = self.histories.borrow_mut().tick();
-        let outcome = request.await;
-        let histories = &mut *self.histories.borrow_mut();
-        let (kind, end, reply) = match outcome {
-            Outcome::Replied(reply) => (0, histories.tick(), Some(reply)),
-            Outcome::Rejected => (1, 0, None),
-            Outcome::Unknown => (2, u64::MAX, None),
-        };
-        histories.outcomes[kind] += 1;
-        if reply.is_some() || (end > 0 && !matches!(call, Call::Get(_) | Call::GetAll)) {
-            let operation =
-                Operation { start, end, optional: reply.is_none(), call: (call, reply.clone()) };
-            histories.keys.entry(key.to_string()).or_default().push(operation);
-        }
-        reply
+        Histories::record(self.histories, (key, call), request).await
     }
 
     /// Sends commands in one pipeline. `normalize` is applied to the last reply.
@@ -170,30 +102,11 @@ impl Client<'_> {
         commands: &[&[&str]],
         normalize: fn(&str) -> &str,
     ) -> Outcome {
-        let words = |words: &&[&str]| {
-            Vec::from_iter(words.iter().map(|word| Bytes::from(word.to_string())))
-        };
-        let commands =
-            Vec::from_iter([&["SELECT", database][..]].iter().chain(commands).map(words));
-        match self
-            .redis
-            .send(&format!("n{}:6379", self.host), &commands)
-            .await
-            .map(|replies| Reply::last_of(replies).map(text))
-        {
-            Err(SendError::NotSent(_)) => Outcome::Rejected,
-            Ok(Some(reply))
-                if ["-TRYAGAIN", "-MISCONF", "-LOADING"]
-                    .iter()
-                    .any(|code| reply.starts_with(code)) =>
-            {
-                Outcome::Rejected
-            }
-            // Any other error is recorded as a reply, which the specification then rejects.
-            Ok(Some(reply)) if !reply.starts_with("-UNKNOWN") => {
-                Outcome::Replied(normalize(&reply).to_string())
-            }
-            _ => Outcome::Unknown,
+        let select = ["SELECT", database];
+        let commands = [&[&select[..]], commands].concat();
+        match send(&self.redis, self.host, &commands).await {
+            Outcome::Replied(reply) => Outcome::Replied(normalize(&reply).to_string()),
+            other => other,
         }
     }
 
@@ -208,7 +121,7 @@ impl Client<'_> {
     }
 
     async fn run_operation(&mut self, workload: Workload, number: u32) {
-        let key = &self.histories.borrow_mut().key(workload, number);
+        let key = &self.histories.borrow_mut().key(format!("{workload:?}-{number}"));
         let value = &format!("v{}", self.histories.borrow_mut().tick());
         let field = &format!("f{}", self.rng.random_range(0..3));
         let choice = self.rng.random_range(u8::from(!self.plain_reads)..8);
@@ -402,19 +315,14 @@ pub async fn run(scenario: &Scenario) -> AtomicReport {
     .await;
     violations.extend(runner.violations.iter().map(ToString::to_string));
     drop(clients);
-    let Histories { keys, outcomes, .. } = histories.into_inner();
-    for (key, history) in keys.iter().filter(|(_, history)| !is_valid_history(history)) {
-        let lines = history.iter().map(|operation| {
-            format!("\n  {}..{} {:?}", operation.start, operation.end, operation.call)
-        });
-        violations.push(format!("{key} is not linearizable:{}", String::from_iter(lines)));
-    }
+    let histories = histories.into_inner();
+    violations.extend(histories.violations());
     let mut preempted = 0;
     for host in (0..scenario.hosts).filter(|host| runner.sim.is_serving(*host)) {
         preempted += runner.sim.metric(host, "kvasir_atomic_rounds_preempted_total").await as u64;
     }
     AtomicReport {
-        outcomes,
+        outcomes: histories.outcomes,
         preempted,
         erased: runner.sim.erased(),
         moved,

@@ -19,6 +19,7 @@ mod datacenters;
 mod fault_runner;
 pub mod faults;
 pub mod gate;
+mod histories;
 pub mod lanes;
 mod large_collections;
 mod minority_partition;
@@ -31,6 +32,7 @@ pub mod ring;
 pub mod scenario;
 pub mod script;
 mod seeds;
+pub mod transactions;
 
 pub use blocking::inline_blocking;
 pub use cluster::{Sim, run};

@@ -73,6 +73,7 @@ mod rename;
 mod rename_races;
 mod sequential;
 mod serial;
+mod serial_histories;
 mod shapes;
 mod siblings;
 mod slow_clock;

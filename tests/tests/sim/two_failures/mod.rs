@@ -2,6 +2,7 @@
 //! `SAFE` with every write that a surviving replica held.
 
 mod administrator;
+mod journal;
 mod operations;
 mod recovery;
 mod restore;
@@ -62,21 +63,24 @@ async fn survive(seed: u64, layout: Layout, faults: [(Fault, usize); 2]) {
     world.assert_readable(host, "all").await;
 }
 
-/// The first fault strikes host 0, and the second `other`.
-fn survive_every_pair(layout: Layout, other: usize) {
-    for seed in seeds(1..2) {
-        for (index, first) in FAULTS.into_iter().enumerate() {
-            // Only one move runs at a time.
-            for second in FAULTS.into_iter().skip(index.max(1)) {
-                let spares_first = other >= layout[0].0 || (first == Move && layout.len() > 1);
-                let loses_all =
-                    first == LostSite && layout.iter().filter(|(_, n)| *n > 0).count() < 3;
-                if second != LostSite || (spares_first && !loses_all) {
-                    run(survive(seed, layout, [(first, 0), (second, other)]));
-                }
+/// Returns each seed with each pair. The first fault strikes host 0, and the second `other`.
+fn pairs(layout: Layout, other: usize) -> impl Iterator<Item = (u64, [(Fault, usize); 2])> {
+    let mut all = Vec::new();
+    for (index, first) in FAULTS.into_iter().enumerate() {
+        // Only one move runs at a time.
+        for second in FAULTS.into_iter().skip(index.max(1)) {
+            let spares_first = other >= layout[0].0 || (first == Move && layout.len() > 1);
+            let loses_all = first == LostSite && layout.iter().filter(|(_, n)| *n > 0).count() < 3;
+            if second != LostSite || (spares_first && !loses_all) {
+                all.push([(first, 0), (second, other)]);
             }
         }
     }
+    seeds(1..2).flat_map(move |seed| all.clone().into_iter().map(move |pair| (seed, pair)))
+}
+
+fn survive_every_pair(layout: Layout, other: usize) {
+    pairs(layout, other).for_each(|(seed, faults)| run(survive(seed, layout, faults)));
 }
 
 #[test]

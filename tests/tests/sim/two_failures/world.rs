@@ -69,6 +69,7 @@ impl World {
         let sites = Vec::from_iter(sites.chain([0]));
         let mut sim = Sim::new(seed, sites.len(), &[SETTINGS, settings].concat());
         sim.planted = planted;
+        sim.redis = settings.iter().any(|setting| setting.starts_with("redis."));
         for (host, site) in sites.iter().enumerate() {
             sim.set_datacenter(host, &format!("dc{site}"));
         }

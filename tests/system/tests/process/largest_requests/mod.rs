@@ -22,9 +22,10 @@ const MEMORY_BYTES: u64 = 1 << 30;
 const NODES: [usize; 5] = [0, 0, 0, 1, 2];
 
 /// The groups come first, so that they are dropped after their nodes.
-async fn limited_cluster() -> (Vec<Cgroup>, Cluster) {
+async fn limited_cluster(settings: &[&str]) -> (Vec<Cgroup>, Cluster) {
     // Most rows last as long as the timeout.
-    let mut cluster = Cluster::on_loopback(&["dc1"; 3], &["workers.count=2", "http.timeout=3s"]);
+    let settings = [&["workers.count=2", "http.timeout=3s"], settings].concat();
+    let mut cluster = Cluster::on_loopback(&["dc1"; 3], &settings);
     let groups = cluster.limit_memory("largest", MEMORY_BYTES).expect("memory cgroups");
     cluster.enable_redis();
     cluster.start_all().await;
@@ -98,12 +99,27 @@ async fn run_row(cluster: &mut Cluster, values: &Values, (name, request): Row) {
 #[ignore = "needs root: tests/run root"]
 fn largest_requests_from_200_clients_fit_in_one_gib() {
     run(async {
-        let ((_groups, mut cluster), values) = (limited_cluster().await, Values::new());
+        let ((_groups, mut cluster), values) = (limited_cluster(&[]).await, Values::new());
         for request in values.initial_writes() {
             send_alone(&mut cluster, "an initial write", &request).await;
         }
         for row in table::ROWS {
             run_row(&mut cluster, &values, *row).await;
+        }
+    });
+}
+
+#[test]
+#[ignore = "needs root: tests/run root"]
+fn largest_requests_to_a_serial_database_fit_in_one_gib() {
+    run(async {
+        let (_groups, mut cluster) = limited_cluster(&["redis.serial_by_default=true"]).await;
+        let values = Values::new();
+        for request in values.initial_strings() {
+            send_alone(&mut cluster, "an initial write", &request).await;
+        }
+        for row in table::serial_rows() {
+            run_row(&mut cluster, &values, row).await;
         }
     });
 }

@@ -15,8 +15,9 @@ type Input = BufReader<OwnedReadHalf>;
 /// Overload, a deadline, a limit on siblings, or a condition that another client has broken.
 const REFUSING_STATUSES: [&str; 4] = ["503", "504", "409", "412"];
 /// The same, a key that another client has renamed or filled, and the limit on all subscriptions.
-const REFUSING_ERRORS: [&str; 5] = [
+const REFUSING_ERRORS: [&str; 6] = [
     "TRYAGAIN",
+    "NOTRUN",
     "UNKNOWN",
     "ERR no such key",
     "ERR a hash, set, sorted set or list is limited",
