@@ -2,6 +2,7 @@
 //!
 //! - [`running`] takes a request from its arrival to its reply, with a [`draft`] of the [`cache`].
 //! - [`waiting`] holds those that lack a key or room, and [`senders`] their receipts and replies.
+//! - [`large_replies`] limits the memory of those on their way.
 //! - [`storing`] has the owners store committed changes, and [`trimming`] then shortens the journal.
 //!
 //! Invariant: a key's last change is in the journal or on a majority of its owners, and in the
@@ -9,6 +10,7 @@
 
 mod cache;
 mod draft;
+mod large_replies;
 mod running;
 mod senders;
 mod storing;
@@ -25,6 +27,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::host::{Change, Host, Key, Limits, Output, Store, Ticket};
 use cache::Cache;
+use large_replies::LargeReplies;
 use running::Settling;
 use senders::Senders;
 use storing::Storing;
@@ -68,6 +71,7 @@ pub(crate) struct Leader {
     cache: Cache,
     pins: Pins,
     senders: Senders,
+    large_replies: LargeReplies,
     waiting: Waiting,
     storing: Storing,
     settling: Vec<Settling>,
@@ -101,6 +105,7 @@ impl Leader {
             cache: retained.filter(is_valid).map(|one| one.0.unpinned()).unwrap_or_default(),
             pins: Pins::new(info.first.max(1), bodies, host.now_ms()),
             senders: Senders::default(),
+            large_replies: LargeReplies::default(),
             waiting: Waiting::new(replication.ballot().round),
             storing: Storing::default(),
             settling: Vec::new(),
@@ -200,6 +205,7 @@ impl Leader {
 
     pub fn tick(&mut self, host: &impl Host, stores: &mut Vec<Store>) {
         self.refuse_overdue(host);
+        self.large_replies.remove_lost(host.now_ms());
         self.carry_forward(host);
         self.storing.check_generation(host.generation(), &mut self.replication);
         stores.extend(self.storing.take(self.ballot().round));

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 /// The request that is answered once the owners have all earlier changes.
 pub const SETTLE: Bytes = Bytes::new();
+/// A sender reports the arrival of a reply from this size.
+pub(crate) const LARGE_REPLY_BYTES: usize = 128 << 10;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
@@ -59,6 +61,8 @@ pub struct Run {
     pub floor: u64,
     /// Whether the sender is an acceptor that can confirm the ballot itself.
     pub votes: bool,
+    /// The numbers of the large replies that have arrived, which the leader no longer counts.
+    pub received: Vec<u64>,
     /// Each request with its number.
     pub requests: Vec<(u64, Bytes)>,
 }

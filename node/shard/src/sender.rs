@@ -14,7 +14,7 @@ use kvasir_journal::planted::{Bug, is_planted};
 use kvasir_journal::{Acceptor, Acceptors};
 
 use crate::host::{Failure, Output, RequestResult, Waited};
-use crate::message::{Done, Message, Refusal, Relayed, Run, Verdict, chunks};
+use crate::message::{Done, LARGE_REPLY_BYTES, Message, Refusal, Relayed, Run, Verdict, chunks};
 
 /// Clients repeat a request after five seconds of silence, so the sender gives up well before.
 const GIVE_UP_MS: u64 = 2_500;
@@ -44,6 +44,8 @@ pub(crate) struct Sender<T> {
     relay: Option<(NodeId, u64)>,
     pending: BTreeMap<u64, Pending<T>>,
     unsent: VecDeque<u64>,
+    /// The large replies that have arrived since the last tick.
+    received: Vec<u64>,
     last_number: u64,
     last_copy: u64,
     /// The last floor that was sent to the leader.
@@ -55,7 +57,7 @@ pub(crate) struct Sender<T> {
 
 impl<T> Sender<T> {
     pub fn new(id: SenderId) -> Self {
-        let (leader, relay, pending, unsent, asked_ms) = Default::default();
+        let (leader, relay, pending, unsent, received, asked_ms) = Default::default();
         let [last_number, last_copy, sent_floor, unanswered_ms] = [0; 4];
         Self {
             id,
@@ -63,6 +65,7 @@ impl<T> Sender<T> {
             relay,
             pending,
             unsent,
+            received,
             last_number,
             last_copy,
             sent_floor,
@@ -120,6 +123,7 @@ impl<T> Sender<T> {
         self.unanswered_ms = now_ms;
         let votes = votes_for(acceptor, done.ballot);
         for reply in done.replies {
+            self.received.extend((reply.bytes() >= LARGE_REPLY_BYTES).then_some(reply.number));
             let Some(pending) = self.pending.get(&reply.number) else { continue };
             let is_final = reply.copy == pending.copy || !pending.may_write;
             let result = match reply.verdict {
@@ -169,7 +173,7 @@ impl<T> Sender<T> {
         }
     }
 
-    /// Sends the copies that are due. At a tick, it also tells the leader of a new floor alone.
+    /// Sends the copies that are due. At a tick, it also reports a new floor and large replies.
     pub fn send(&mut self, context: SendContext<'_>, out: &mut Output<T>) {
         let SendContext { acceptors, acceptor, now_ms, is_tick } = context;
         let Some((leader, ballot)) = self.leader else {
@@ -180,7 +184,10 @@ impl<T> Sender<T> {
             return;
         };
         let floor = self.pending.keys().next().map_or(self.last_number + 1, |first| *first);
-        if self.unsent.is_empty() && !(is_tick && floor > self.sent_floor.max(1)) {
+        // Until the tick, the clients have had time to take their replies.
+        let mut received = if is_tick { std::mem::take(&mut self.received) } else { Vec::new() };
+        let has_news = !received.is_empty() || (is_tick && floor > self.sent_floor.max(1));
+        if self.unsent.is_empty() && !has_news {
             return;
         }
         let sent_before = self.last_copy;
@@ -196,7 +203,8 @@ impl<T> Sender<T> {
             };
             let requests = numbers.into_iter().filter_map(copy).collect();
             let (sender, votes) = (self.id, votes_for(acceptor, ballot));
-            let run = Run { ballot, sender, copy: self.last_copy, floor, votes, requests };
+            let (copy, received) = (self.last_copy, std::mem::take(&mut received));
+            let run = Run { ballot, sender, copy, floor, votes, received, requests };
             out.messages.push(match self.relay {
                 None => (leader, Message::Run(run)),
                 Some((relay, _)) => {

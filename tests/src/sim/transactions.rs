@@ -140,6 +140,8 @@ impl TransactionLoad {
             assert!(Instant::now() < deadline, "the database cannot be declared: {response:?}");
             sleep(Duration::from_secs(1)).await;
         }
+        // A node that does not know the mode yet refuses requests on several keys.
+        sleep(Duration::from_secs(3)).await;
         let (shared, hosts) = (Rc::<Shared>::default(), sim.servers().len());
         let start = |number| {
             let redis = sim.redis_client(2 * CLIENT_TIMEOUT);

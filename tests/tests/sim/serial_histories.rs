@@ -31,23 +31,20 @@ fn transactions_are_linearizable_through_every_shape() {
     }
 }
 
+/// The model refutes many more. Each search starts at a seed that has shown its bug.
 #[test]
 #[ignore = "long simulation: tests/run slow"]
 fn planted_bugs_are_not_linearizable() {
-    for bug in [
-        Bug::NoReceipts,
-        Bug::ReplyEarly,
-        Bug::OwnJournal,
-        Bug::TrimEarly,
-        Bug::EvictEarly,
-        Bug::LateLoad,
-        Bug::NoConfirmation,
-    ] {
+    let bugs =
+        [(Bug::NoReceipts, 18), (Bug::ReplyEarly, 6), (Bug::TrimEarly, 12), (Bug::EvictEarly, 0)];
+    for (bug, first_seed) in bugs {
         plant(Some(bug));
         let is_found = |seed: &u64| {
             let report = run(transactions::run(Scenario::atomic(*seed)));
             report.violations.iter().any(|violation| violation.contains("not linearizable"))
         };
-        println!("{bug:?}: seed {:?}", (0..8).map(|seed| 3 * seed).find(is_found));
+        // Every third seed has five nodes that may lose a volume.
+        let seed = (first_seed..).step_by(3).take(30).find(is_found);
+        println!("{bug:?}: seed {}", seed.unwrap_or_else(|| panic!("{bug:?} is not found")));
     }
 }

@@ -15,7 +15,7 @@ use super::draft::Draft;
 use super::senders::{HeldReply, Receipt};
 use super::waiting::{Job, RequestId};
 use crate::host::{Host, Key, Load};
-use crate::message::{Message, Refusal, Reply, Run, SETTLE, Verdict};
+use crate::message::{LARGE_REPLY_BYTES, Message, Refusal, Reply, Run, SETTLE, Verdict};
 
 /// Writes wait while the journal is larger than this.
 const JOURNAL_MAX_BYTES: usize = 32 << 20;
@@ -46,7 +46,7 @@ impl Leader {
         host: &impl Host,
         out: &mut Vec<(NodeId, Message)>,
     ) {
-        let Run { ballot, sender, copy, floor, votes, requests } = run;
+        let Run { ballot, sender, copy, floor, votes, received, requests } = run;
         if ballot != self.ballot() && !is_planted(Bug::AnyBallot) {
             return out.push((via, Message::Leads { node: self.me, ballot: self.ballot() }));
         }
@@ -60,6 +60,7 @@ impl Leader {
         state.votes =
             votes && sender.node != self.me && self.replication.is_majority_with(sender.node);
         state.raise_floor(floor, None, &mut self.pins);
+        received.into_iter().for_each(|number| self.large_replies.remove((sender.node, number)));
         let floor = if is_planted(Bug::OldCopy) { 0 } else { state.floor };
         let below = if is_new { u64::MAX } else { floor };
         self.waiting.drop_below((sender.node, below));
@@ -78,7 +79,8 @@ impl Leader {
             let (batch, arrived_ms) = (self.pins.open(), host.now_ms());
             return self.settling.push(Settling { id, copy, batch, arrived_ms });
         }
-        if self.waiting.replace_copy(id, copy) {
+        // A large reply is slow, so its request is often repeated.
+        if self.waiting.replace_copy(id, copy) || self.large_replies.contains(id) {
             return;
         }
         let bytes = encoded.len() + WAITER_BYTES;
@@ -110,6 +112,14 @@ impl Leader {
         let journal_bytes = self.pins.needed_bytes() + self.open.body().len();
         self.senders.held_bytes() < REPLY_MAX_BYTES / 2
             && (!job.may_write || journal_bytes < JOURNAL_MAX_BYTES)
+            && (!self.large_replies.is_full() || self.read_bytes(job) < LARGE_REPLY_BYTES)
+    }
+
+    /// Returns the size of the cached records that a request reads.
+    fn read_bytes(&self, job: &Job) -> usize {
+        let read = job.request.keys().filter(|used| used.needs_load);
+        let keys = read.map(|used| Key { database: used.database, name: used.key });
+        keys.filter_map(|key| Some(self.cache.peek(&key)?.record.len())).sum()
     }
 
     pub fn loaded(&mut self, load: &Load, record: Result<Bytes, String>, host: &impl Host) {
@@ -188,6 +198,9 @@ impl Leader {
             Ok(outcome) => outcome,
             Err(refusal) => return self.refuse(job.id, job.copy, refusal),
         };
+        if reply.len() >= LARGE_REPLY_BYTES {
+            self.large_replies.add(job.id, reply.len(), host.now_ms());
+        }
         let ((node, number), load_ms) = (job.id, job.loaded_ms - job.arrived_ms);
         let answer = |verdict| Reply { number, copy: job.copy, verdict, load_ms };
         if changes.is_empty() {

@@ -60,6 +60,10 @@ impl ReplyBuffer {
             _ => COPIED_MAX_BYTES,
         };
         reply.write(self, resp3);
+        // An encoded reply has no header that would have gone to the front.
+        if self.front.is_empty() {
+            self.refill();
+        }
         self.unread.add((self.unsent() - before) as u64);
     }
 
@@ -142,6 +146,7 @@ mod tests {
             |bytes: usize| RedisReply::Bytes(Vec::from_iter((0..bytes).map(|at| at as u8)).into());
         let small = [value(0), value(200), RedisReply::Number(7), value(300)];
         let replies = [
+            RedisReply::Encoded(vec![1; COPIED_MAX_BYTES + 1].into()),
             RedisReply::Push(vec![value(100_000)]),
             RedisReply::List(vec![value(1 << 20); 20]),
             RedisReply::List(small.iter().cycle().take(5_000).cloned().collect()),
