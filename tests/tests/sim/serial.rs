@@ -6,11 +6,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::future::join_all;
 use hyper::Method;
 use kvasir::planted::Planted;
 use kvasir_admin_api::{Status, Verdict};
 use kvasir_storage::disk::memory::Crash;
-use kvasir_tests::sim::run;
+use kvasir_tests::load::resp::Reply;
+use kvasir_tests::sim::{Sim, run};
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
@@ -129,6 +133,10 @@ fn commands_on_several_keys_and_databases_are_one_step() {
         ] {
             assert_eq!(script(&db, host, commands).await, replies, "{commands}");
         }
+        let (client, empty) =
+            (db.redis_client(Duration::from_secs(5)), "WATCH b; SET b 1; MULTI; EXEC");
+        let replies = client.send("n0:6379", &commands(empty)).await.expect("replies");
+        assert!(matches!(replies[3], Reply::Null), "{replies:?}");
         sleep_secs(1).await;
         assert_eq!(script(&db, 1, "GET t; SELECT 1; GET a").await, "; OK; 2");
     });
@@ -356,5 +364,45 @@ fn http_lists_the_latest_write_and_clears() {
         }
         db.json(2, Method::POST, "/v1/buckets/redis-0/clear", "").await;
         assert_eq!(script(&db, 0, "GET key9; DBSIZE").await, "; 0");
+    });
+}
+
+#[test]
+fn leader_is_elected_although_another_program_keeps_the_disks_full() {
+    run(async {
+        let mut db = cluster(12, (3, 3), &[]).await;
+        assert_eq!(db.command(0, "MSET a 1 b 2").await, "OK");
+        let old = leader(&db).await;
+        (0..3).for_each(|host| db.disk(host).use_up_space());
+        db.crash(old, Crash::DropAll).await;
+        for _ in 0..200 {
+            (0..3).for_each(|host| db.disk(host).use_up_space());
+            sleep(Duration::from_millis(10)).await;
+        }
+        assert_eq!(script(&db, (old + 1) % 3, "DEL a; GET b").await, "1; 2");
+    });
+}
+
+#[test]
+fn burst_of_large_values_leaves_small_disks_able_to_delete() {
+    run(async {
+        let mut db = Database(Sim::new(13, 1, &[SERIAL]));
+        db.redis = true;
+        db.disk(0).set_capacity(Some(32 << 20));
+        db.form(1).await;
+        assert_eq!(db.command(0, "SET small 1").await, "OK");
+        let fill = async |client: u64| {
+            let (redis, mut value) = (db.redis_client(Duration::from_secs(10)), vec![0; 1 << 20]);
+            for number in 0..4 {
+                SmallRng::seed_from_u64(client << 8 | number).fill_bytes(&mut value);
+                let set =
+                    vec!["SET".into(), format!("{client}-{number}").into(), value.clone().into()];
+                let reply = reply_text(&redis.send("n0:6379", &[set]).await.expect("a reply")[0]);
+                assert!(!reply.starts_with("-UNKNOWN"), "{reply}");
+            }
+        };
+        join_all((0..16).map(fill)).await;
+        sleep_secs(5).await;
+        assert_eq!(script(&db, 0, "GETDEL small; FLUSHDB").await, "1; OK");
     });
 }

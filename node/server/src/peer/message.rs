@@ -280,7 +280,8 @@ pub enum Reply {
     Stored {
         /// The ascending positions of the records that were not stored.
         refused: Vec<usize>,
-        is_full: bool,
+        /// The room that is left on the disk, which is 0 only if it is full.
+        room_bytes: u64,
     },
     /// Present if the replying node leads the journal.
     Backlog(Option<kvasir_shard::Backlog>),

@@ -145,6 +145,16 @@ impl DiskReserve {
         self.room.load(Relaxed)
     }
 
+    /// Returns the room once all that has been admitted is in the log and in a table.
+    pub fn room_left(&self) -> u64 {
+        self.room().saturating_sub(2 * self.admitted.load(Relaxed) + self.unflushed.load(Relaxed))
+    }
+
+    /// Counts a write that cannot be rejected against the room.
+    pub fn count(&self, bytes: usize) {
+        self.admitted.fetch_add(bytes as u64, Relaxed);
+    }
+
     /// Returns the bytes that new replicas may take. They leave two more margins to the writes of
     /// clients, so that a disk that was full for a moment recovers. What was admitted since the last
     /// update may be in the log and in a table.
@@ -266,7 +276,7 @@ impl DiskReserve {
     /// Counts a fragment against the room.
     fn counted(&self, edit: Edit<CachedKey>) -> Edit<CachedKey> {
         if let Edit::Append(bytes, _) = &edit {
-            self.admitted.fetch_add(bytes.len() as u64, Relaxed);
+            self.count(bytes.len());
         }
         edit
     }

@@ -77,15 +77,14 @@ fn start_shard(
     coordinator: &coordinator::Worker,
 ) -> Option<JoinHandle<()>> {
     let (config, identity) = (&shared.config, shared.identity);
+    // A promise must also fit a full disk.
+    let volume = shared.replica.disk_reserve().volume().cloned();
+    let disk = volume.map_or_else(|| world.disk.clone(), |volume| Arc::new(volume) as _);
     let task = ShardTask {
         inbox: shared.shard.take_inbox()?,
         handle: shared.shard.clone(),
         worker: coordinator.clone(),
-        files: SmallFiles::new(
-            world.disk.clone(),
-            world.maintenance.clone(),
-            &config.node.data_dir,
-        ),
+        files: SmallFiles::new(disk, world.maintenance.clone(), &config.node.data_dir),
         sender: SenderId {
             node: identity.node,
             life: identity.boot,

@@ -21,7 +21,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 use super::handle::{Client, Input, ShardHandle, ShardInbox};
 use super::host::{JournalPlace, NodeHost};
 use super::journal::JournalDisk;
-use super::owners::{OwnerHealth, Owners};
+use super::owners::{OwnerHealth, Owners, room_bytes};
 use super::signs_of_life::watch_leader;
 use crate::coordinator::Worker;
 use crate::peer::Request;
@@ -33,7 +33,7 @@ const INPUTS_MAX: usize = 1_024;
 /// A frame takes no further message once it has this size.
 const FRAME_BYTES: usize = 1 << 20;
 const LOAD_RETRY_PAUSE: Duration = Duration::from_millis(100);
-/// The ticks between two probes of full owners.
+/// The ticks between two probes of owners with little room.
 const PROBE_TICKS: u64 = 10;
 
 /// What the member needs from its node.
@@ -238,6 +238,8 @@ impl Driver {
     fn tick(&mut self) {
         self.ticks += 1;
         let (status, me) = (self.member.status(), self.view.me);
+        // A new leader gets a burst of requests before its first probe returns.
+        self.owners.health.borrow_mut().set_room(me, room_bytes(&self.disk.replica));
         let others = || self.acceptors.iter().copied().filter(|node| *node != me).collect();
         let heartbeat = self.member.heartbeat().map(|message| (message, others(), Instant::now()));
         let mut published = self.owners.handle.published();
@@ -255,9 +257,13 @@ impl Driver {
             let members = self.view.members.keys().filter(|other| node == me && **other != me);
             let mut news = Vec::from_iter(members.map(|to| (*to, Message::Leads { node, ballot })));
             send(&self.owners.worker, &self.view, &mut news);
+            if node == me {
+                spawn_local(self.owners.clone().probe(self.acceptors.clone(), self.view.clone()));
+            }
         }
-        if self.ticks.is_multiple_of(PROBE_TICKS) && self.owners.has_full() {
-            spawn_local(self.owners.clone().probe_full(self.view.clone(), self.formed.clone()));
+        let is_due = status.leading.is_some() && self.ticks.is_multiple_of(PROBE_TICKS);
+        if is_due && self.owners.has_little_room() {
+            spawn_local(self.owners.clone().probe(Vec::new(), self.view.clone()));
         }
     }
 }

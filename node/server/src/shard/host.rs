@@ -48,8 +48,12 @@ impl kvasir_shard::Host for NodeHost<'_> {
         self.ring.document().clears.incarnation(DATABASES[usize::from(database)].as_bytes())
     }
 
-    fn check_store(&self, key: &Key, has_value: bool) -> Result<(), Refusal> {
-        self.health.borrow().check(self.ring, key, has_value)
+    fn check_store(&self, key: &Key, room_bytes: u64) -> Result<(), Refusal> {
+        self.health.borrow().check(self.ring, key, room_bytes)
+    }
+
+    fn least_room_bytes(&self) -> u64 {
+        self.health.borrow().least_room_bytes()
     }
 }
 

@@ -50,6 +50,9 @@ impl JournalDisk {
                 self.files.replace(PROMISE_FILE, content).await.map_err(text)?;
                 continue;
             }
+            if let Write::Append { batches: bytes, .. } | Write::Replace(bytes) = &write {
+                self.replica.disk_reserve().count(bytes.len());
+            }
             let route = place.route;
             let _guard = (self.views.enter(route.partition, route.version, route.entry_hash))
                 .map_err(|_| "the partition's entry has changed")?;

@@ -4,7 +4,7 @@
 //! owner with another refuses it, and the leader sends it again. Fallback replicas are not used.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvasir_core::id::NodeId;
-use kvasir_core::ring::{Partition, Ring};
+use kvasir_core::ring::{JOURNAL_KEY, Partition, Ring};
 use kvasir_core::version::{Form, SiblingSet, Version, Versioned};
 use kvasir_journal::Acceptors;
 use kvasir_shard::{Change, Key, Load, Store};
@@ -34,13 +34,16 @@ const FRAME_BYTES: usize = 256 << 10;
 /// Writes to a partition are refused once its stores have failed for this long, since they would
 /// fill the journal and stop every key.
 const FAILING_MAX: Duration = Duration::from_secs(1);
+/// With this much room, a disk limits no request.
+const AMPLE_ROOM_BYTES: u64 = 320 << 20;
 
 /// What the last stores have shown about the owners.
 #[derive(Default)]
 pub(super) struct OwnerHealth {
     /// Since when the stores to each partition have failed.
     pub failing: BTreeMap<Partition, Instant>,
-    full: BTreeSet<NodeId>,
+    /// The room on each disk that has little, which is 0 on a full one.
+    room: BTreeMap<NodeId, u64>,
     /// The owners of the partitions that were needed under the document of this epoch.
     owners: (u64, BTreeMap<Partition, Rc<Acceptors>>),
 }
@@ -50,9 +53,9 @@ impl OwnerHealth {
         &self,
         ring: &Ring,
         key: &Key,
-        has_value: bool,
+        room_bytes: u64,
     ) -> Result<(), kvasir_shard::Refusal> {
-        if self.failing.is_empty() && self.full.is_empty() {
+        if self.failing.is_empty() && self.room.is_empty() {
             return Ok(());
         }
         let partition = ring.locate(bucket(key), &key.name).1;
@@ -60,14 +63,26 @@ impl OwnerHealth {
             return Err(kvasir_shard::Refusal::Unwritable);
         }
         // Stores may use a full disk's reserve, which is needed for getting out.
-        match has_value && ring.owners(partition).iter().any(|one| self.full.contains(&one.node)) {
-            true if !owners(ring, partition)
-                .is_write_majority(|node| !self.full.contains(&node)) =>
-            {
-                Err(kvasir_shard::Refusal::DiskFull)
-            }
-            _ => Ok(()),
+        let has_room = |node| self.room.get(&node).is_none_or(|room| *room >= room_bytes);
+        let fits = |partition| {
+            ring.owners(partition).iter().all(|one| has_room(one.node))
+                || owners(ring, partition).is_write_majority(has_room)
+        };
+        match fits(partition) && fits(ring.locate(b"", JOURNAL_KEY).1) {
+            true => Ok(()),
+            false => Err(kvasir_shard::Refusal::DiskFull),
         }
+    }
+
+    pub fn set_room(&mut self, node: NodeId, bytes: u64) {
+        match bytes < AMPLE_ROOM_BYTES {
+            true => self.room.insert(node, bytes),
+            false => self.room.remove(&node),
+        };
+    }
+
+    pub fn least_room_bytes(&self) -> u64 {
+        self.room.values().copied().filter(|room| *room > 0).min().unwrap_or(u64::MAX)
     }
 
     fn owners(&mut self, ring: &Ring, partition: Partition) -> Rc<Acceptors> {
@@ -179,17 +194,18 @@ impl Owners {
         None
     }
 
-    /// Asks the owners whose disks were full whether they still are.
-    pub async fn probe_full(self, view: Arc<ClusterView>, formed: Arc<FormedCluster>) {
+    /// Asks these nodes for their room, and those that had little.
+    pub async fn probe(self, mut nodes: Vec<NodeId>, view: Arc<ClusterView>) {
+        let Some(formed) = &view.formed else { return };
         let members = &formed.ring.document().members;
-        self.health.borrow_mut().full.retain(|node| members.contains_key(node));
-        let full = self.health.borrow().full.clone();
+        self.health.borrow_mut().room.retain(|node, _| members.contains_key(node));
+        nodes.extend(self.health.borrow().room.keys());
         let probe = |node| self.send(&view, node, frame(&formed.ring, 0, Vec::new()));
-        futures_util::future::join_all(full.into_iter().map(probe)).await;
+        futures_util::future::join_all(nodes.into_iter().map(probe)).await;
     }
 
-    pub fn has_full(&self) -> bool {
-        !self.health.borrow().full.is_empty()
+    pub fn has_little_room(&self) -> bool {
+        !self.health.borrow().room.is_empty()
     }
 
     /// Returns the positions of the records that the owner has refused.
@@ -215,9 +231,8 @@ impl Owners {
                 .map_err(drop)?
         };
         match reply {
-            Reply::Stored { refused, is_full } => {
-                let full = &mut self.health.borrow_mut().full;
-                _ = if is_full { full.insert(node) } else { full.remove(&node) };
+            Reply::Stored { refused, room_bytes } => {
+                self.health.borrow_mut().set_room(node, room_bytes);
                 Ok(refused)
             }
             Reply::Refused(Refusal::StaleEntry { epoch, .. }) if epoch > view.epoch() => {
@@ -267,6 +282,7 @@ pub async fn serve(
     let decode = |(key, record)| Some((TableKey::from_encoded(key).ok()?, record));
     let records: Option<Vec<(TableKey, Bytes)>> = frame.records.into_iter().map(decode).collect();
     let records = records.ok_or_else(|| Refusal::Malformed("a key of a store".to_string()))?;
+    replica.disk_reserve().count(records.iter().map(|(_, record)| record.len()).sum());
     let mut tickets = Vec::with_capacity(records.len());
     for group in records.chunks(16) {
         replica.prefetch(group.iter().map(|(key, _)| key));
@@ -286,5 +302,10 @@ pub async fn serve(
     }
     drop(guard);
     replica.store().sync().1.await.map_err(|error| Refusal::Unknown(error.to_string()))?;
-    Ok(Reply::Stored { refused, is_full: replica.is_full() })
+    Ok(Reply::Stored { refused, room_bytes: room_bytes(replica) })
+}
+
+/// Returns the room on this node's disk, which is 0 only if that is full.
+pub(super) fn room_bytes(replica: &Replica) -> u64 {
+    if replica.is_full() { 0 } else { replica.disk_reserve().room_left().max(1) }
 }

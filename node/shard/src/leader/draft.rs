@@ -13,6 +13,10 @@ use crate::message::Refusal;
 
 /// What one request may add to the journal.
 pub(super) const CHANGES_MAX_BYTES: usize = 32 << 20;
+/// Until it is flushed, a change is in the log and in a table, both in the journal and by itself.
+/// A rewrite of the journal adds another copy.
+pub(super) const DISK_COPIES: u64 = 5;
+pub(super) const SMALL_BYTES: usize = 16 << 10;
 /// What a change takes there, apart from its key and value.
 const CHANGE_BYTES: usize = 40;
 /// More changes than this are found through an index.
@@ -76,12 +80,17 @@ impl<'a, H: Host> Draft<'a, H> {
     }
 
     /// Returns the records that the request has changed.
-    pub fn finish(self) -> Result<SmallVec<Change, 2>, Refusal> {
+    pub fn finish(self, backlog_bytes: usize) -> Result<SmallVec<Change, 2>, Refusal> {
         if self.bytes > CHANGES_MAX_BYTES {
             return Err(Refusal::WritesTooMuch(CHANGES_MAX_BYTES));
         }
+        // A small change may use up the room, or a disk would never count as full.
+        let room_bytes = match self.bytes {
+            ..SMALL_BYTES => 1,
+            bytes => DISK_COPIES * (bytes + backlog_bytes) as u64,
+        };
         let encode = |(key, entry): (Key, Option<Entry>)| {
-            self.host.check_store(&key, entry.is_some())?;
+            self.host.check_store(&key, if entry.is_some() { room_bytes } else { 0 })?;
             let record = Versioned {
                 incarnation: self.host.incarnation(key.database),
                 version: self.version,

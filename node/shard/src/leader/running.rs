@@ -11,7 +11,7 @@ use kvasir_journal::effects::Effect;
 use kvasir_journal::planted::{Bug, is_planted};
 
 use super::Leader;
-use super::draft::Draft;
+use super::draft::{DISK_COPIES, Draft, SMALL_BYTES};
 use super::senders::{HeldReply, Receipt};
 use super::waiting::{Job, RequestId};
 use crate::host::{Host, Key, Load};
@@ -96,7 +96,7 @@ impl Leader {
         let arrived_ms = host.now_ms();
         let mut job =
             Job { id, copy, request, bytes, may_write, arrived_ms, loaded_ms: arrived_ms };
-        if is_loaded && self.has_room(&job) && !(may_write && self.waiting.has_ready()) {
+        if is_loaded && self.has_room(&job, host) && !(may_write && self.waiting.has_ready()) {
             return self.run(&job, host);
         }
         let read = job.request.keys().filter(|used| used.needs_load);
@@ -108,10 +108,18 @@ impl Leader {
         self.waiting.add(job, keys, |key| self.cache.peek(key).map(|cached| cached.record.len()));
     }
 
-    fn has_room(&self, job: &Job) -> bool {
-        let journal_bytes = self.pins.needed_bytes() + self.open.body().len();
+    fn backlog_bytes(&self) -> usize {
+        self.pins.needed_bytes() + self.open.body().len()
+    }
+
+    fn has_room(&self, job: &Job, host: &impl Host) -> bool {
+        // On nearly full disks, large writes take turns instead of being refused.
+        let fits_disks = || {
+            let backlog_bytes = self.backlog_bytes().saturating_sub(SMALL_BYTES) as u64;
+            job.bytes < SMALL_BYTES || 2 * DISK_COPIES * backlog_bytes < host.least_room_bytes()
+        };
         self.senders.held_bytes() < REPLY_MAX_BYTES / 2
-            && (!job.may_write || journal_bytes < JOURNAL_MAX_BYTES)
+            && (!job.may_write || (self.backlog_bytes() < JOURNAL_MAX_BYTES && fits_disks()))
             && (!self.large_replies.is_full() || self.read_bytes(job) < LARGE_REPLY_BYTES)
     }
 
@@ -156,7 +164,7 @@ impl Leader {
 
     pub(super) fn run_ready(&mut self, host: &impl Host) {
         let mut from = 0;
-        while let Some(place) = self.waiting.next_ready(from, |job| self.has_room(job)) {
+        while let Some(place) = self.waiting.next_ready(from, |job| self.has_room(job, host)) {
             let job = self.waiting.remove(place);
             self.run(&job, host);
             from = place;
@@ -188,16 +196,18 @@ impl Leader {
     fn run(&mut self, job: &Job, host: &impl Host) {
         self.time_ms = self.time_ms.max(host.time_ms());
         let version = Version { counter: self.version.counter + 1, ..self.version };
+        let backlog_bytes = self.backlog_bytes();
         let mut draft = Draft::new(&mut self.cache, host, version, self.time_ms);
         let (value_max_bytes, reply_max_bytes) = (self.limits.value_max_bytes, REPLY_MAX_BYTES);
         let limits = kvasir_commands::Limits { value_max_bytes, reply_max_bytes };
         let reply = job.request.run(&mut draft, limits);
         let seen = if is_planted(Bug::DirtyRead) { 0 } else { draft.seen };
         let reply = reply.map_err(|_| Refusal::ReplyTooLarge(REPLY_MAX_BYTES));
-        let (reply, changes) = match reply.and_then(|reply| Ok((reply, draft.finish()?))) {
-            Ok(outcome) => outcome,
-            Err(refusal) => return self.refuse(job.id, job.copy, refusal),
-        };
+        let (reply, changes) =
+            match reply.and_then(|reply| Ok((reply, draft.finish(backlog_bytes)?))) {
+                Ok(outcome) => outcome,
+                Err(refusal) => return self.refuse(job.id, job.copy, refusal),
+            };
         if reply.len() >= LARGE_REPLY_BYTES {
             self.large_replies.add(job.id, reply.len(), host.now_ms());
         }

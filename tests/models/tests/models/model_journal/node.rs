@@ -73,8 +73,12 @@ impl Host for NodeHost {
         self.incarnation
     }
 
-    fn check_store(&self, _: &Key, _: bool) -> Result<(), Refusal> {
+    fn check_store(&self, _: &Key, _: u64) -> Result<(), Refusal> {
         Ok(())
+    }
+
+    fn least_room_bytes(&self) -> u64 {
+        u64::MAX
     }
 }
 

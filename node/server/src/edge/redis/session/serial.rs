@@ -276,8 +276,9 @@ impl Session {
         stats: &mut PipelineStats<'_>,
     ) -> Result<Vec<RedisReply>, RedisReply> {
         let mut replies = Vec::with_capacity(queue.len());
-        for part in queue.split_inclusive(|queued| matches!(queued.name(), "flushdb" | "flushall"))
-        {
+        let parts = queue.split_inclusive(|queued| matches!(queued.name(), "flushdb" | "flushall"));
+        // An empty transaction still checks its watched keys.
+        for part in parts.chain(queue.is_empty().then_some(&[][..])) {
             let (request, databases) = self.build(part, std::mem::take(&mut stamps));
             let outcome = match request.size_bytes() {
                 _ if request.is_empty() => Ok(None),
