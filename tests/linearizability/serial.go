@@ -144,6 +144,7 @@ func restartEach(p *processes, l *load, order []int) (restarts []fault) {
 		p.end(syscall.SIGTERM, node)
 		p.start(node)
 		p.awaitSafe()
+		p.wait(calmTime)
 		f.to = l.now()
 		restarts = append(restarts, f)
 	}
@@ -176,7 +177,7 @@ func judgeOthers(f fault, records []record, isUnnoticed bool) error {
 	var longest time.Duration
 	var failed []record
 	for _, r := range records {
-		if r.node == f.node || r.called < f.from || r.called > f.to {
+		if r.node == f.node || !f.overlaps(r) {
 			continue
 		}
 		if longest = max(longest, r.returned-r.called); r.outcome >= refused {
