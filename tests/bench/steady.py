@@ -3,13 +3,14 @@
 Three nodes have their defaults. 64 connections read and write 200,000 strings of 200 B, while another writes a value of
 16 MiB and reads it back, once a second. Each row covers a twelfth of the time.
 
-The run fails on an error, on a second takeover, or if a node's highest memory in the last third of the time is a quarter
-above that in the middle third.
+At its end, the run fails if there was an error or a second takeover, or if a node's highest memory in the last third of the
+time is a quarter above that in the middle third.
 """
 
 import os
 import re
 import socket
+import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -32,8 +33,9 @@ from harness import (
 )
 from throughput import System
 
-NODES, ROWS, KEYS = 3, 12, 200_000
+NODES, ROWS, KEYS, ERRORS_MAX = 3, 12, 200_000, 100
 LARGE_BYTES, LARGE_KEYS = 16 << 20, 4
+MIXED = f"--workload mixed --keys {KEYS}"
 
 
 def write_large_values(server, seconds):
@@ -50,6 +52,18 @@ def write_large_values(server, seconds):
             if replies.read(len(value)) != value:
                 raise RuntimeError("a large value has changed")
         time.sleep(max(0, began + 1 - time.monotonic()))
+
+
+def despite_errors(load, seconds, errors):
+    """Runs a load that ends at its first error again for the remaining time, and returns the result of its last run."""
+    end = time.monotonic() + seconds
+    while len(errors) < ERRORS_MAX:
+        try:
+            return load(max(1, end - time.monotonic()))
+        except RuntimeError as error:
+            errors.append(error)
+            print(error, file=sys.stderr)
+    raise RuntimeError(f"{len(errors)} errors")
 
 
 def take_peaks(server):
@@ -71,22 +85,22 @@ def main():
     parser.add_argument("--minutes", **positive(float, 60, "the length of the load"))
     args = parser.parse_args()
     print_versions(args.kvasir)
-    seconds, memory = args.minutes * 60 / ROWS, []
+    seconds, memory, errors = args.minutes * 60 / ROWS, [], []
     with kvasir(args.kvasir, NODES, settings=[SERIAL]) as server, ThreadPoolExecutor() as threads:
         system = System(args.client, [server], [server.port + node for node in range(NODES)])
         system.measure(f"--workload set --keys {KEYS} --fill")
         before = takeovers()
-        table("Under load", ["Minute", "Requests/s", "p99, ms", "Takeovers", "Highest memory of each node, MiB"])
+        table("Under load", ["Minute", "Requests/s", "p99, ms", "Errors", "Takeovers", "Highest memory of each node, MiB"])
         for row in range(1, ROWS + 1):
-            large = threads.submit(write_large_values, server, seconds)
-            sample = system.measure(f"--workload mixed --keys {KEYS} --seconds {seconds}")
+            large = threads.submit(despite_errors, lambda left: write_large_values(server, left), seconds, errors)
+            sample = despite_errors(lambda left: system.measure(f"{MIXED} --seconds {left}"), seconds, errors)
             large.result()
             memory.append(take_peaks(server))
             count, peaks = takeovers() - before, ", ".join(f"{peak:.0f}" for peak in memory[-1])
-            print_row(f"{row * seconds / 60:.1f}", f"{sample.rate:,.0f}", f"{sample.p99_ms:.1f}", f"{count:.0f}", peaks)
+            print_row(f"{row * seconds / 60:.1f}", f"{sample.rate:,.0f}", f"{sample.p99_ms:.1f}", str(len(errors)), f"{count:.0f}", peaks)
     middle, last = (max(map(max, memory[start : start + ROWS // 3])) for start in (ROWS // 3, ROWS // 3 * 2))
-    if count > 1 or last > 1.25 * middle:
-        raise RuntimeError(f"{count:.0f} takeovers, and the highest memory went from {middle:.0f} to {last:.0f} MiB")
+    if errors or count > 1 or last > 1.25 * middle:
+        raise RuntimeError(f"{len(errors)} errors and {count:.0f} takeovers; memory went from {middle:.0f} to {last:.0f} MiB")
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kvasir_core::limits::KEY_MAX_BYTES;
 use kvasir_core::redis::number::parse_integer;
 
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, Exceeded};
 use crate::keyspace::{Entry, Keyspace, Stamp};
 use crate::reply::ReplyWriter;
 
@@ -15,6 +15,8 @@ pub struct Limits {
     pub value_max_bytes: usize,
     /// Bounds the whole outcome of a request: its replies, 4 bytes for each, and 9 bytes more.
     pub reply_max_bytes: usize,
+    /// Bounds the values that a request builds from old ones, of which only the last may be kept.
+    pub copied_max_bytes: usize,
 }
 
 /// Other keys are always absent, and a command that would create one fails.
@@ -49,15 +51,28 @@ pub(crate) struct Call<'a> {
     pub database: u8,
     pub now_ms: u64,
     pub value_max_bytes: usize,
+    /// What is left of [`Limits::copied_max_bytes`].
+    copyable_bytes: usize,
     pub reply: ReplyWriter,
     pub hits: u32,
     pub misses: u32,
 }
 
 impl<'a> Call<'a> {
-    pub fn new(keyspace: &'a mut dyn Keyspace, value_max_bytes: usize, reply: ReplyWriter) -> Self {
-        let now_ms = keyspace.now_ms();
-        Self { keyspace, name: "", database: 0, now_ms, value_max_bytes, reply, hits: 0, misses: 0 }
+    pub fn new(keyspace: &'a mut dyn Keyspace, limits: Limits, reply: ReplyWriter) -> Self {
+        let Limits { value_max_bytes, copied_max_bytes: copyable_bytes, .. } = limits;
+        let (now_ms, [hits, misses]) = (keyspace.now_ms(), [0; 2]);
+        Self {
+            keyspace,
+            name: "",
+            database: 0,
+            now_ms,
+            value_max_bytes,
+            copyable_bytes,
+            reply,
+            hits,
+            misses,
+        }
     }
 
     /// Looks a key up for the client, which counts as a hit or a miss.
@@ -95,8 +110,14 @@ impl<'a> Call<'a> {
         new: Option<Entry>,
     ) -> CommandResult {
         let is_unchanged = match (old, &new) {
-            // The deadline first, so that changing it does not compare a large value to itself.
-            (Some(old), Some(new)) => old.deadline_ms == new.deadline_ms && old.value == new.value,
+            (Some(old), Some(new)) if std::ptr::eq(&*old.value, &*new.value) => {
+                old.deadline_ms == new.deadline_ms
+            }
+            (Some(old), Some(new)) => {
+                let left = self.copyable_bytes.checked_sub(new.value.len());
+                self.copyable_bytes = left.ok_or(CommandError::Exceeded(Exceeded::Copying))?;
+                old == new
+            }
             (None, None) => true,
             _ => false,
         };

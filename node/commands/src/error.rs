@@ -4,17 +4,21 @@ use std::borrow::Cow;
 
 use kvasir_core::limits::KEY_MAX_BYTES;
 
-/// A request was stopped halfway. Its changes must be discarded.
+/// The limit at which a request was stopped halfway. Its changes must be discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the reply exceeds its limit")]
-pub struct ReplyTooLarge;
+pub enum Exceeded {
+    #[error("the reply exceeds its limit")]
+    Reply,
+    #[error("the copied values exceed their limit")]
+    Copying,
+}
 
 #[derive(Debug)]
 pub(crate) enum CommandError {
     /// The command's reply is this error, and the request goes on. It may quote any bytes.
     Reply(Cow<'static, [u8]>),
     /// Ends the whole request.
-    ReplyTooLarge,
+    Exceeded(Exceeded),
 }
 
 pub(crate) type CommandResult<T = ()> = Result<T, CommandError>;

@@ -24,7 +24,7 @@ mod wire;
 
 pub use access::KeyUse;
 pub use call::{Limits, is_valid_key};
-pub use error::ReplyTooLarge;
+pub use error::Exceeded;
 pub use keyspace::{Entry, Keyspace, Stamp};
 pub use outcome::{MalformedOutcome, Outcome, Replies, Reply};
 pub use request::{MalformedRequest, Request, RequestBuilder};

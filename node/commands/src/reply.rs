@@ -2,7 +2,7 @@
 
 use core::fmt::NumBuffer;
 
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, Exceeded};
 
 pub(crate) struct ReplyWriter {
     /// The outcome so far. `outcome.rs` writes what stands between the replies.
@@ -20,7 +20,7 @@ impl ReplyWriter {
     #[inline]
     pub fn reserve(&mut self, bytes: usize) -> CommandResult {
         if self.buffer.len() + bytes > self.max_bytes {
-            return Err(CommandError::ReplyTooLarge);
+            return Err(CommandError::Exceeded(Exceeded::Reply));
         }
         self.buffer.reserve(bytes);
         Ok(())

@@ -16,7 +16,7 @@ use smallvec::SmallVec;
 
 use crate::access::KeyUse;
 use crate::call::{Call, Limits, is_valid_key, stamp_of};
-use crate::error::{CommandResult, ReplyTooLarge};
+use crate::error::{CommandError, CommandResult, Exceeded};
 use crate::keyspace::{Keyspace, Stamp};
 use crate::outcome;
 use crate::table::{self, Command};
@@ -218,24 +218,22 @@ impl Request {
     }
 
     /// Runs the items in order, and returns the encoded [`Outcome`](crate::Outcome).
-    pub fn run(
-        &self,
-        keyspace: &mut impl Keyspace,
-        limits: Limits,
-    ) -> Result<Bytes, ReplyTooLarge> {
+    pub fn run(&self, keyspace: &mut impl Keyspace, limits: Limits) -> Result<Bytes, Exceeded> {
         self.run_on(keyspace, limits)
     }
 
-    fn run_on(&self, keyspace: &mut dyn Keyspace, limits: Limits) -> Result<Bytes, ReplyTooLarge> {
+    fn run_on(&self, keyspace: &mut dyn Keyspace, limits: Limits) -> Result<Bytes, Exceeded> {
         if self.conditions.iter().any(|one| stamp_of(keyspace, one.database, &one.key) != one.stamp)
         {
             return Ok(outcome::aborted());
         }
         let reply = outcome::begin(self.items.len(), limits.reply_max_bytes, self.resp3);
-        let mut call = Call::new(keyspace, limits.value_max_bytes, reply);
+        let mut call = Call::new(keyspace, limits, reply);
         for item in &self.items {
             // Any other error has become the item's reply.
-            self.run_item(item, &mut call).map_err(|_| ReplyTooLarge)?;
+            if let Err(CommandError::Exceeded(limit)) = self.run_item(item, &mut call) {
+                return Err(limit);
+            }
         }
         Ok(outcome::finish(call.reply, call.hits, call.misses))
     }
@@ -337,8 +335,22 @@ mod tests {
         let mut keyspace = MemoryKeyspace::new();
         let limits = Limits { reply_max_bytes: 150, ..LIMITS };
         let request = request("set k v*64; mget k k k k; set later v");
-        assert_eq!(request.run(&mut keyspace, limits), Err(ReplyTooLarge));
+        assert_eq!(request.run(&mut keyspace, limits), Err(Exceeded::Reply));
         assert_eq!((keyspace.reads.len(), keyspace.puts.len()), (2, 1));
+    }
+
+    #[test]
+    fn run_stops_when_it_has_copied_too_much() {
+        let limits = Limits { copied_max_bytes: 150, ..LIMITS };
+        let run = |lines: &str| {
+            request(&format!("set k v*60; {lines}")).run(&mut MemoryKeyspace::new(), limits).err()
+        };
+        assert_eq!(run("append k a; append k b; append k c"), Some(Exceeded::Copying));
+        assert_eq!(run("setrange k 0 v; setrange k 0 v; setrange k 0 v"), Some(Exceeded::Copying));
+        assert_eq!(
+            run("append k a; expire k 9; expire k 9; persist k; rename k l; strlen l"),
+            None
+        );
     }
 
     #[test]

@@ -14,23 +14,40 @@ pub struct Acceptors {
     writers: Side,
 }
 
+/// The majorities of up to this many nodes are counted in advance, since each message needs some.
+const TABULATED_MAX: usize = 6;
+
 #[derive(Clone, Debug)]
 struct Side {
     nodes: Vec<NodeId>,
     /// Has no acknowledgement yet.
     tally: QuorumTally,
+    /// Has a bit for each set of nodes, whose number in turn has a bit for each node.
+    majorities: Option<u64>,
 }
 
 impl Side {
     fn new(slots: &[(Vec<NodeId>, &str)], joint: Option<Joint>) -> Result<Self, LevelError> {
         let tally = QuorumTally::joint(ConsistencyLevel::Quorum, slots, "", joint)?;
-        Ok(Self { nodes: slots.iter().flat_map(|(nodes, _)| nodes).copied().collect(), tally })
+        let nodes = Vec::from_iter(slots.iter().flat_map(|(nodes, _)| nodes).copied());
+        let side = Self { nodes, tally, majorities: None };
+        let bit = |set: u32| u64::from(side.count(|at| set >> at & 1 == 1)) << set;
+        let table = || (0..1 << side.nodes.len()).map(bit).sum();
+        Ok(Self { majorities: (side.nodes.len() <= TABULATED_MAX).then(table), ..side })
+    }
+
+    /// Whether the nodes at the indexes that `counts` selects are a majority.
+    fn count(&self, counts: impl Fn(usize) -> bool) -> bool {
+        let mut tally = self.tally.clone();
+        let mut counted = (0..self.nodes.len()).filter(|at| counts(*at));
+        counted.any(|at| tally.ack(self.nodes[at]) == Ok(QuorumProgress::Done))
     }
 
     fn is_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
-        let mut tally = self.tally.clone();
-        let mut counted = self.nodes.iter().filter(|node| counts(**node));
-        counted.any(|node| tally.ack(*node) == Ok(QuorumProgress::Done))
+        let counts = |at: usize| counts(self.nodes[at]);
+        let Some(majorities) = self.majorities else { return self.count(counts) };
+        let set: u32 = (0..self.nodes.len()).map(|at| u32::from(counts(at)) << at).sum();
+        majorities >> set & 1 == 1
     }
 }
 
@@ -68,5 +85,26 @@ impl Acceptors {
 
     pub fn is_write_majority(&self, counts: impl Fn(NodeId) -> bool) -> bool {
         self.writers.is_majority(counts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_slot_counts_when_all_its_nodes_do() {
+        let node = |number: usize| NodeId::from_bytes([number as u8; 16]);
+        // The first slot is moving, so it has the nodes 0 and 1.
+        for slots in 1..=TABULATED_MAX + 1 {
+            let nodes = |slot| Vec::from_iter((if slot == 1 { 0 } else { slot }..=slot).map(node));
+            let layout = Vec::from_iter((1..=slots).map(|slot| (nodes(slot), "dc")));
+            let side = Side::new(&layout, None).unwrap();
+            for set in 0..2_u32 << slots {
+                let counted = (set >> 2).count_ones() + u32::from(set & 3 == 3);
+                let counts = |one| (0..=slots).any(|at| node(at) == one && set >> at & 1 == 1);
+                assert_eq!(side.is_majority(counts), 2 * counted > slots as u32, "{set:b}");
+            }
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! A leader's side of its journal: sends the batches, and counts commits and confirmations.
 //!
-//! Batches go out without waiting for earlier ones. A probe asks an acceptor to confirm the ballot,
+//! Batches go out without waiting for earlier commits. A probe asks an acceptor to confirm the ballot,
 //! and also finds lost messages. Only acknowledgements of this ballot count, so the inherited batches
 //! are committed with the first new one.
 
@@ -99,6 +99,13 @@ impl Replication {
         let position = Position { ballot: self.ballot, number: number + 1 };
         let info = BatchInfo { position, previous, first, version, time_ms };
         self.journal.push(Batch::new(info, body));
+    }
+
+    /// Whether the last batch is neither committed nor synced here. The disks are then busy, so a
+    /// further batch would only wait for them.
+    pub fn is_syncing(&self) -> bool {
+        let own = self.followers.iter().find(|one| one.node == self.me);
+        self.committed.max(own.map_or(0, |own| own.durable)) < self.journal.position().number
     }
 
     /// Whether the votes of this node and of `voter` are a majority.

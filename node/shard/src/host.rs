@@ -30,9 +30,6 @@ pub trait Host {
     /// Fails if the key's owners would not store a change. A value needs `room_bytes` on their
     /// disks and on the journal's, while a tombstone needs none.
     fn check_store(&self, key: &Key, room_bytes: u64) -> Result<(), Refusal>;
-
-    /// Returns the least room of the disks that are not yet full.
-    fn least_room_bytes(&self) -> u64;
 }
 
 #[derive(Clone, Copy, Debug)]

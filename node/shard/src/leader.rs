@@ -2,7 +2,7 @@
 //!
 //! - [`running`] takes a request from its arrival to its reply, with a [`draft`] of the [`cache`].
 //! - [`waiting`] holds those that lack a key or room, and [`senders`] their receipts and replies.
-//! - [`large_replies`] limits the memory of those on their way.
+//! - [`large_replies`] and [`load_window`] limit the memory of replies and records on their way.
 //! - [`storing`] has the owners store committed changes, and [`trimming`] then shortens the journal.
 //!
 //! Invariant: a key's last change is in the journal or on a majority of its owners, and in the
@@ -11,6 +11,7 @@
 mod cache;
 mod draft;
 mod large_replies;
+mod load_window;
 mod running;
 mod senders;
 mod storing;
@@ -36,6 +37,8 @@ use waiting::Waiting;
 
 /// The journal's time holds back a takeover's only if it is ahead by less than this.
 const TIME_LEAD_MAX_MS: u64 = 60_000;
+/// A batch of this size does not wait for the sync of the one before, since its transfer takes time.
+const EAGER_BATCH_BYTES: usize = 256 << 10;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
@@ -113,7 +116,7 @@ impl Leader {
             replication,
         };
         leader.inherit(&inherited, host.now_ms())?;
-        leader.seal(host);
+        leader.seal(host.now_ms());
         Ok(leader)
     }
 
@@ -139,12 +142,14 @@ impl Leader {
         Ok(())
     }
 
-    /// Returns the cache, unless it has changes that are in no batch.
-    pub fn retire(self) -> Option<Retained> {
-        self.open
-            .body()
-            .is_empty()
-            .then(|| Retained(self.cache, self.replication.journal().position()))
+    /// Returns the journal with all effects, and the cache that belongs to it.
+    pub fn retire(mut self, now_ms: u64) -> (Journal, Retained) {
+        if !self.open.body().is_empty() {
+            self.seal(now_ms);
+        }
+        let journal = self.journal().clone();
+        let retained = Retained(self.cache, journal.position());
+        (journal, retained)
     }
 
     pub fn ballot(&self) -> Ballot {
@@ -176,16 +181,19 @@ impl Leader {
         self.replication.count(from, ack);
     }
 
-    pub fn stored(&mut self, ticket: Ticket, change: Change, is_stored: bool) {
+    /// Returns whether the change will be sent again.
+    pub fn stored(&mut self, ticket: Ticket, change: Change, is_stored: bool) -> bool {
         self.storing.finish(ticket, &change);
+        let is_repeated = !is_stored && self.cache.is_unstored(&change);
         if is_stored {
             self.cache.mark_stored(&change, &mut self.pins);
-        } else if self.cache.is_unstored(&change) {
+        } else if is_repeated {
             self.storing.make_due(ticket.since, change);
         } else {
             // A later change has to be stored in its place.
             self.settling.iter_mut().for_each(|waiter| waiter.batch = self.pins.open());
         }
+        is_repeated
     }
 
     /// Adds a key's new record to the open batch.
@@ -197,8 +205,8 @@ impl Leader {
         self.storing.add(batch, Change { key, ..change });
     }
 
-    fn seal(&mut self, host: &impl Host) {
-        let first = self.pins.seal(self.open.body().len(), host.now_ms());
+    fn seal(&mut self, now_ms: u64) {
+        let first = self.pins.seal(self.open.body().len(), now_ms);
         self.replication.propose(first, self.version, self.time_ms, self.open.body());
         self.open.clear();
     }
@@ -210,7 +218,7 @@ impl Leader {
         self.storing.check_generation(host.generation(), &mut self.replication);
         stores.extend(self.storing.take(self.ballot().round));
         if self.pins.is_worth_trimming(host.now_ms()) {
-            self.seal(host);
+            self.seal(host.now_ms());
         }
     }
 
@@ -226,9 +234,10 @@ impl Leader {
         self.run_ready(host);
         self.answer_settled(host);
         self.cache.evict(self.limits.cache_bytes, |key| self.waiting.wants(key));
-        out.loads.extend(self.waiting.take_loads());
-        if !self.open.body().is_empty() {
-            self.seal(host);
+        out.loads.extend(self.waiting.take_loads(host.now_ms()));
+        let least_bytes = if self.replication.is_syncing() { EAGER_BATCH_BYTES } else { 1 };
+        if self.open.body().len() >= least_bytes {
+            self.seal(host.now_ms());
         }
         self.replication.send(host.now_ms(), journal);
         // Refusals wait for nothing.

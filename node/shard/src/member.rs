@@ -140,13 +140,10 @@ impl<T> Member<T> {
         }
     }
 
-    pub fn stored(&mut self, ticket: Ticket, change: Change, is_stored: bool) {
-        match &mut self.role {
-            Role::Leader(leader) if leader.ballot().round == ticket.term => {
-                leader.stored(ticket, change, is_stored);
-            }
-            _ => {}
-        }
+    /// Takes the result of a store. Returns whether the change will be sent again.
+    pub fn stored(&mut self, ticket: Ticket, change: Change, is_stored: bool) -> bool {
+        let Role::Leader(leader) = &mut self.role else { return false };
+        leader.ballot().round == ticket.term && leader.stored(ticket, change, is_stored)
     }
 
     /// Notes that the connection to a node has closed.
@@ -319,8 +316,8 @@ impl<T> Member<T> {
                 (since_ms, is_incumbent) = (since, was);
             }
             Role::Leader(leader) => {
-                (is_incumbent, known) = (true, Some(leader.journal().clone()));
-                self.retained = leader.retire();
+                let (journal, retained) = leader.retire(now_ms);
+                (is_incumbent, known, self.retained) = (true, Some(journal), Some(retained));
             }
         }
         let known = known.unwrap_or_else(|| self.acceptor.journal().clone());

@@ -107,7 +107,9 @@ pub enum Refusal {
     Unwritable,
     #[error("the disks of a key's owners are full")]
     DiskFull,
-    #[error("the request reads more than {0} bytes, half of redis.collection_cache_bytes")]
+    #[error(
+        "the request reads more than {0} bytes, a limit that grows with redis.collection_cache_bytes"
+    )]
     ReadsTooMuch(usize),
     #[error("the request writes more than {0} bytes")]
     WritesTooMuch(usize),
@@ -115,12 +117,23 @@ pub enum Refusal {
     ReplyTooLarge(usize),
     #[error("the leader does not understand the request")]
     Malformed,
+    #[error("the request uses more than {0} keys")]
+    TooManyKeys(usize),
+    #[error("the request copies more than {0} bytes, since each change copies its whole value")]
+    CopiesTooMuch(usize),
 }
 
 impl Refusal {
     /// Whether only a smaller request can succeed.
     pub fn is_for_size(&self) -> bool {
-        matches!(self, Self::ReadsTooMuch(_) | Self::WritesTooMuch(_) | Self::ReplyTooLarge(_))
+        matches!(
+            self,
+            Self::ReadsTooMuch(_)
+                | Self::WritesTooMuch(_)
+                | Self::ReplyTooLarge(_)
+                | Self::TooManyKeys(_)
+                | Self::CopiesTooMuch(_)
+        )
     }
 }
 

@@ -18,6 +18,8 @@ use crate::message::{Done, LARGE_REPLY_BYTES, Message, Refusal, Relayed, Run, Ve
 
 /// Clients repeat a request after five seconds of silence, so the sender gives up well before.
 const GIVE_UP_MS: u64 = 2_500;
+/// A second try of a read puts that off by at most this long.
+const RESTART_MAX_MS: u64 = 2_000;
 /// A request is repeated after this long, and a further millisecond for each of these many bytes.
 const RESEND_MS: u64 = 400;
 const RESEND_BYTES_PER_MS: usize = 8 << 10;
@@ -32,6 +34,8 @@ struct Pending<T> {
     request: Bytes,
     may_write: bool,
     arrived_ms: u64,
+    /// A read may be made once more, as a new request.
+    may_restart: bool,
     /// The latest copy, or 0 if none was sent.
     copy: u64,
     sent_ms: u64,
@@ -82,8 +86,12 @@ impl<T> Sender<T> {
         if self.pending.is_empty() {
             self.unanswered_ms = arrived_ms;
         }
+        let (may_restart, copy, sent_ms) = (!may_write, 0, 0);
+        self.add(Pending { client, request, may_write, arrived_ms, may_restart, copy, sent_ms });
+    }
+
+    fn add(&mut self, pending: Pending<T>) {
         self.last_number += 1;
-        let pending = Pending { client, request, may_write, arrived_ms, copy: 0, sent_ms: 0 };
         self.pending.insert(self.last_number, pending);
         self.unsent.push_back(self.last_number);
     }
@@ -137,8 +145,17 @@ impl<T> Sender<T> {
                 Verdict::Read { reply, .. } => Ok(reply),
                 Verdict::Refused(refusal) => Err(Failure::Refused(refusal)),
             };
-            let finished = self.pending.remove(&reply.number);
-            out.answers.extend(finished.map(|one| one.answer(result, reply.load_ms)));
+            let one = self.pending.remove(&reply.number).expect("it is pending");
+            match result {
+                // A read has a receipt if it has deleted an expired key.
+                Err(Failure::ReplyLost | Failure::Refused(Refusal::Overloaded))
+                    if one.may_restart =>
+                {
+                    let arrived_ms = now_ms.min(one.arrived_ms + RESTART_MAX_MS);
+                    self.add(Pending { arrived_ms, may_restart: false, copy: 0, ..one });
+                }
+                result => out.answers.push(one.answer(result, reply.load_ms)),
+            }
         }
     }
 

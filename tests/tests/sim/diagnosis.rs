@@ -14,7 +14,7 @@ use crate::sim::database::{Database, sleep_secs};
 use crate::sim::latency::delay_all_links;
 use crate::sim::redis_lists::cluster;
 
-async fn top(db: &Database, host: usize) -> Top {
+pub async fn top(db: &Database, host: usize) -> Top {
     let mut request = HttpRequest::new(Method::GET, "/v1/top?limit=128");
     request.headers.push(("host", "localhost".to_owned()));
     let (client, address) = (db.client(Duration::from_secs(2)), format!("n{host}:9098"));

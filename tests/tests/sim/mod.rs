@@ -74,6 +74,7 @@ mod rename_races;
 mod sequential;
 mod serial;
 mod serial_histories;
+mod serial_limits;
 mod shapes;
 mod siblings;
 mod slow_clock;

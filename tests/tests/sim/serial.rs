@@ -12,17 +12,17 @@ use kvasir::planted::Planted;
 use kvasir_admin_api::{Status, Verdict};
 use kvasir_storage::disk::memory::Crash;
 use kvasir_tests::load::resp::Reply;
-use kvasir_tests::sim::{Sim, run};
-use rand::rngs::SmallRng;
-use rand::{Rng, SeedableRng};
+use kvasir_tests::sim::run;
 use serde_json::json;
 use tokio::time::{Instant, sleep};
 
 use crate::sim::database::{Database, reply_text, sleep_secs};
+use crate::sim::diagnosis::top;
+use crate::sim::latency::delay_all_links;
 
-const SERIAL: &str = "redis.serial_by_default=true";
+pub const SERIAL: &str = "redis.serial_by_default=true";
 
-async fn cluster(seed: u64, size: (usize, usize), settings: &[&str]) -> Database {
+pub async fn cluster(seed: u64, size: (usize, usize), settings: &[&str]) -> Database {
     Database::new(seed, size, &[&[SERIAL], settings].concat(), Planted::default()).await
 }
 
@@ -32,11 +32,11 @@ fn commands(script: &str) -> Vec<Vec<Bytes>> {
 }
 
 /// Sends commands that are separated by semicolons, and joins their replies likewise.
-async fn script(db: &Database, host: usize, script: &str) -> String {
+pub async fn script(db: &Database, host: usize, script: &str) -> String {
     db.pipeline(host, &Vec::from_iter(script.split("; ").map(str::to_owned))).await.join("; ")
 }
 
-async fn leader(db: &Database) -> usize {
+pub async fn leader(db: &Database) -> usize {
     let mut leaders = Vec::new();
     for host in (0..db.servers().len()).filter(|host| db.is_running(*host)) {
         leaders.extend((db.metric(host, "kvasir_journal_leader").await == 1.0).then_some(host));
@@ -330,29 +330,6 @@ fn every_status_names_the_leader_and_the_verdict_counts_the_journal() {
 }
 
 #[test]
-fn full_disks_refuse_values_and_accept_deletes() {
-    run(async {
-        let db = cluster(10, (3, 3), &[]).await;
-        db.for_each_number(0, 50, "SET key# #").await;
-        (0..3).for_each(|host| db.disk(host).use_up_space());
-        let mut replies = Vec::new();
-        for number in 0..20 {
-            replies.push(db.command(1, &format!("MSET new{number} 1 other{number} 1")).await);
-            sleep(Duration::from_millis(200)).await;
-        }
-        assert!(replies[19].starts_with("-MISCONF"), "{replies:?}");
-        for (number, reply) in replies.iter().enumerate() {
-            let count = db.command(2, &format!("EXISTS new{number} other{number}")).await;
-            assert_eq!(count, if reply == "OK" { "2" } else { "0" }, "{reply}");
-        }
-        assert_eq!(script(&db, 2, "DEL key0 key1; MGET key1 key2").await, "2;  2");
-        (0..3).for_each(|host| db.disk(host).set_capacity(None));
-        sleep_secs(10).await;
-        assert_eq!(script(&db, 0, "SET key1 again; MGET key0 key1").await, "OK;  again");
-    });
-}
-
-#[test]
 fn http_lists_the_latest_write_and_clears() {
     run(async {
         let db = cluster(11, (3, 3), &[]).await;
@@ -367,42 +344,66 @@ fn http_lists_the_latest_write_and_clears() {
     });
 }
 
+/// Starts a write every millisecond, and returns how long the slowest one took.
+async fn staggered_writes(db: &Database, host: usize, count: u64) -> Duration {
+    let write = async |number| {
+        sleep(Duration::from_millis(number)).await;
+        let since = Instant::now();
+        assert_eq!(db.command(host, &format!("SET key{number} 1")).await, "OK");
+        since.elapsed()
+    };
+    join_all((0..count).map(write)).await.into_iter().max().expect("some writes")
+}
+
 #[test]
-fn leader_is_elected_although_another_program_keeps_the_disks_full() {
+fn writes_share_batches_but_wait_for_no_slow_disk_and_no_earlier_round_trip() {
     run(async {
-        let mut db = cluster(12, (3, 3), &[]).await;
-        assert_eq!(db.command(0, "MSET a 1 b 2").await, "OK");
-        let old = leader(&db).await;
-        (0..3).for_each(|host| db.disk(host).use_up_space());
-        db.crash(old, Crash::DropAll).await;
-        for _ in 0..200 {
-            (0..3).for_each(|host| db.disk(host).use_up_space());
-            sleep(Duration::from_millis(10)).await;
-        }
-        assert_eq!(script(&db, (old + 1) % 3, "DEL a; GET b").await, "1; 2");
+        let db = cluster(14, (3, 3), &[]).await;
+        let host = leader(&db).await;
+        db.set_disk_latency(host, 300);
+        let slowest = staggered_writes(&db, host, 20).await;
+        assert!(slowest.as_millis() < 50, "with a slow disk at the leader: {slowest:?}");
+
+        (0..3).for_each(|host| db.set_disk_latency(host, 20));
+        sleep_secs(3).await;
+        let before = db.network_faults.frames();
+        staggered_writes(&db, host, 100).await;
+        let frames = db.network_faults.frames() - before;
+        assert!(frames < 100, "100 writes took {frames} frames");
+
+        (0..3).for_each(|host| db.set_disk_latency(host, 1));
+        delay_all_links(&db, 3, Duration::from_millis(80));
+        sleep_secs(3).await;
+        let slowest = staggered_writes(&db, leader(&db).await, 20).await;
+        assert!(slowest.as_millis() < 120, "with round trips of 80 ms: {slowest:?}");
     });
 }
 
 #[test]
-fn burst_of_large_values_leaves_small_disks_able_to_delete() {
+fn slow_requests_are_charged_to_the_commit_a_load_or_the_leader() {
     run(async {
-        let mut db = Database(Sim::new(13, 1, &[SERIAL]));
-        db.redis = true;
-        db.disk(0).set_capacity(Some(32 << 20));
-        db.form(1).await;
-        assert_eq!(db.command(0, "SET small 1").await, "OK");
-        let fill = async |client: u64| {
-            let (redis, mut value) = (db.redis_client(Duration::from_secs(10)), vec![0; 1 << 20]);
-            for number in 0..4 {
-                SmallRng::seed_from_u64(client << 8 | number).fill_bytes(&mut value);
-                let set =
-                    vec!["SET".into(), format!("{client}-{number}").into(), value.clone().into()];
-                let reply = reply_text(&redis.send("n0:6379", &[set]).await.expect("a reply")[0]);
-                assert!(!reply.starts_with("-UNKNOWN"), "{reply}");
-            }
+        let mut db = cluster(15, (3, 3), &[]).await;
+        let old = leader(&db).await;
+        let host = (old + 1) % 3;
+        let spent = async |db: &Database, key: &str| {
+            let mut requests = top(db, host).await.slow_requests.into_iter();
+            let spent = requests.find(|request| request.name.key == key).expect(key).spent;
+            [spent.commit_ms, spent.load_ms, spent.leader_ms].map(|ms| ms >= 55.0)
         };
-        join_all((0..16).map(fill)).await;
-        sleep_secs(5).await;
-        assert_eq!(script(&db, 0, "GETDEL small; FLUSHDB").await, "1; OK");
+        (0..3).for_each(|host| db.set_disk_latency(host, 60));
+        assert_eq!(db.command(host, "SET commit 1").await, "OK");
+        (0..3).for_each(|host| db.set_disk_latency(host, 0));
+        assert_eq!(spent(&db, "commit").await, [true, false, false]);
+
+        // The leader's own client needs one round trip for the load, and one to confirm the ballot.
+        delay_all_links(&db, 3, Duration::from_millis(60));
+        assert_eq!(db.command(old, "GET load").await, "");
+        delay_all_links(&db, 3, Duration::ZERO);
+        assert_eq!(spent(&db, "load").await, [true, true, false]);
+
+        db.pause(old, true);
+        assert_eq!(db.command(host, "SET leader 1").await, "OK");
+        db.crash(old, Crash::DropAll).await;
+        assert_eq!(spent(&db, "leader").await, [false, false, true]);
     });
 }

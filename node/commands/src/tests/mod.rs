@@ -11,7 +11,8 @@ use crate::{
     is_valid_key,
 };
 
-pub const LIMITS: Limits = Limits { value_max_bytes: 64, reply_max_bytes: 1 << 20 };
+pub const LIMITS: Limits =
+    Limits { value_max_bytes: 64, reply_max_bytes: 1 << 20, copied_max_bytes: 1 << 20 };
 pub const INVALID_KEY: &str = "-ERR a key must be 1 to 4096 bytes";
 pub const NOT_AN_INTEGER: &str = "-ERR value is not an integer or out of range";
 pub const SYNTAX: &str = "-ERR syntax error";

@@ -136,6 +136,10 @@ impl<S, T> Migrator<S, T> {
         self.shared.hosts.store(packing.hosts(), Relaxed);
     }
 
+    pub fn is_first_host(&self) -> bool {
+        self.worker_index == 0
+    }
+
     fn host_of(&self, worker: usize) -> usize {
         worker % self.shared.hosts.load(Relaxed)
     }

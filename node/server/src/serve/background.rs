@@ -71,7 +71,8 @@ pub(super) async fn finish_serial_requests(shared: &NodeContext, deadline: Insta
     }
 }
 
-fn start_shard(
+/// Starts the member of the shard on the first worker that calls this.
+pub(super) fn start_shard(
     shared: &NodeContext,
     world: &World,
     coordinator: &coordinator::Worker,
@@ -167,6 +168,5 @@ pub(super) fn start(
     tasks.push(spawn_local(end_watches(shared.clone())));
     tasks.push(spawn_local(purge::run(shared.replica.clone())));
     tasks.push(spawn_local(recount::run(shared.replica.clone(), shared.views.clone())));
-    tasks.extend(start_shard(shared, world, coordinator));
     tasks
 }

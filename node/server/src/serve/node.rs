@@ -394,6 +394,10 @@ impl Worker {
         let handler = Rc::new(peer_service(&shared, &coordinator));
         let broker = background::broker(&shared, &coordinator);
         let mut tasks = background::start(&shared, &world, &coordinator);
+        // A request then reaches the member without waking another thread.
+        if migration.is_first_host() {
+            tasks.extend(background::start_shard(&shared, &world, &coordinator));
+        }
         let suspensions = pressure.suspensions.clone();
         tasks.push(tokio::task::spawn_local(async move { suspensions.run().await }));
         let (net, me, limits) = (world.net.clone(), shared.me.clone(), bounds::listener(&config));

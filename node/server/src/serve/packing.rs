@@ -21,6 +21,11 @@ pub struct Migrations {
 }
 
 impl Migrations {
+    /// Whether this worker serves busy connections however few workers do.
+    pub fn is_first_host(&self) -> bool {
+        self.redis.as_ref().is_none_or(|migration| migration.migrator.is_first_host())
+    }
+
     /// Returns a function that reports the calling worker's load, given its event loop lag.
     pub fn load_reporter(&self) -> impl Fn(Duration) + use<> {
         let http = self.http.as_ref().map(|migration| migration.migrator.clone());

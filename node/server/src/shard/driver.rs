@@ -165,7 +165,12 @@ impl Driver {
             Input::NoLeaderAnswers => self.member.find_leader(host.now_ms),
             Input::Loaded(load, record) => self.member.loaded(&load, record, host),
             Input::Stored { ticket, changes, is_stored } => {
-                changes.into_iter().for_each(|one| self.member.stored(ticket, one, is_stored));
+                for change in changes {
+                    let key = change.key.clone();
+                    if self.member.stored(ticket, change, is_stored) || is_stored {
+                        host.health.borrow_mut().note_store(host.ring, &key, is_stored);
+                    }
+                }
             }
         }
     }

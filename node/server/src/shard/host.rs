@@ -51,10 +51,6 @@ impl kvasir_shard::Host for NodeHost<'_> {
     fn check_store(&self, key: &Key, room_bytes: u64) -> Result<(), Refusal> {
         self.health.borrow().check(self.ring, key, room_bytes)
     }
-
-    fn least_room_bytes(&self) -> u64 {
-        self.health.borrow().least_room_bytes()
-    }
 }
 
 pub(super) fn route(ring: &Ring, partition: Partition) -> Route {

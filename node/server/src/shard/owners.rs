@@ -81,8 +81,17 @@ impl OwnerHealth {
         };
     }
 
-    pub fn least_room_bytes(&self) -> u64 {
-        self.room.values().copied().filter(|room| *room > 0).min().unwrap_or(u64::MAX)
+    /// Notes the result of a key's store. A failure may be noted only if the leader goes on trying,
+    /// since nothing but a later success lets clients write to the partition again.
+    pub fn note_store(&mut self, ring: &Ring, key: &Key, is_stored: bool) {
+        if is_stored && self.failing.is_empty() {
+            return;
+        }
+        let partition = ring.locate(bucket(key), &key.name).1;
+        match is_stored {
+            true => _ = self.failing.remove(&partition),
+            false => _ = self.failing.entry(partition).or_insert_with(Instant::now),
+        }
     }
 
     fn owners(&mut self, ring: &Ring, partition: Partition) -> Rc<Acceptors> {
@@ -97,7 +106,6 @@ impl OwnerHealth {
 struct Placed {
     key: TableKey,
     record: Bytes,
-    partition: Partition,
     owners: Rc<Acceptors>,
     acks: SmallVec<NodeId, 3>,
     /// Until it is reported to the member.
@@ -142,7 +150,7 @@ impl Owners {
             let key = TableKey::new(hash, bucket(&change.key), &change.key.name);
             let (record, owners) =
                 (change.record.clone(), self.health.borrow_mut().owners(ring, partition));
-            Placed { key, record, partition, owners, acks: SmallVec::new(), change: Some(change) }
+            Placed { key, record, owners, acks: SmallVec::new(), change: Some(change) }
         };
         let mut placed = Vec::from_iter(changes.into_iter().map(place));
         let send = |(node, indexes): (NodeId, Vec<usize>)| {
@@ -161,9 +169,7 @@ impl Owners {
                     let is_stored = |_: &mut Change| {
                         one.owners.is_write_majority(|node| one.acks.contains(&node))
                     };
-                    stored.extend(one.change.take_if(is_stored).inspect(|_| {
-                        self.health.borrow_mut().failing.remove(&one.partition);
-                    }));
+                    stored.extend(one.change.take_if(is_stored));
                 }
             }
             if !stored.is_empty() {
@@ -179,9 +185,8 @@ impl Owners {
 
     /// Returns the change if it has no majority. Otherwise notes the owners that have missed it.
     fn finish(&self, placed: Placed, me: NodeId) -> Option<Change> {
-        let Placed { key, partition, owners, acks, change, .. } = placed;
+        let Placed { key, owners, acks, change, .. } = placed;
         if change.is_some() {
-            self.health.borrow_mut().failing.entry(partition).or_insert_with(Instant::now);
             return change;
         }
         for node in owners.writers().iter().filter(|node| !acks.contains(node)) {

@@ -12,7 +12,7 @@ use super::trimming::Pins;
 use crate::host::{Change, Key};
 
 /// The memory of an entry, apart from its key and record.
-const ENTRY_BYTES: usize = 256;
+pub(super) const ENTRY_BYTES: usize = 256;
 /// One call visits at most this many entries that it cannot evict.
 const SKIPS_MAX: usize = 4_096;
 

@@ -4,7 +4,7 @@
 //! commit of all that it saw, and for a majority to confirm the ballot after it has run.
 
 use bytes::Bytes;
-use kvasir_commands::Request;
+use kvasir_commands::{Exceeded, Request};
 use kvasir_core::id::NodeId;
 use kvasir_core::version::Version;
 use kvasir_journal::effects::Effect;
@@ -25,6 +25,9 @@ const REPLY_MAX_BYTES: usize = 64 << 20;
 const RECEIPT_MAX_BYTES: usize = 1 << 20;
 /// Further requests are refused while the waiting ones take this much.
 const WAITING_MAX_BYTES: usize = 64 << 20;
+/// These bound the time for which one request occupies the leader.
+const KEYS_MAX: usize = 100_000;
+const COPIED_MAX_BYTES: usize = 256 << 20;
 /// The memory of a waiting request apart from its bytes, and that for each of its keys.
 const WAITER_BYTES: usize = 256;
 /// A request is refused after this long, so that its sender learns in time that it had no effect.
@@ -88,7 +91,10 @@ impl Leader {
             return self.refuse(id, copy, Refusal::Malformed);
         };
         let (mut may_write, mut is_loaded) = (false, true);
-        for used in request.keys() {
+        for (before, used) in request.keys().enumerate() {
+            if before == KEYS_MAX {
+                return self.refuse(id, copy, Refusal::TooManyKeys(KEYS_MAX));
+            }
             may_write |= used.may_write;
             let key = Key { database: used.database, name: used.key };
             is_loaded &= !used.needs_load || self.cache.peek(&key).is_some();
@@ -116,10 +122,16 @@ impl Leader {
         // On nearly full disks, large writes take turns instead of being refused.
         let fits_disks = || {
             let backlog_bytes = self.backlog_bytes().saturating_sub(SMALL_BYTES) as u64;
-            job.bytes < SMALL_BYTES || 2 * DISK_COPIES * backlog_bytes < host.least_room_bytes()
+            let mut written = job.request.keys().filter(|used| used.may_write);
+            written.next().is_none_or(|used| {
+                let key = Key { database: used.database, name: used.key };
+                let fits = |room_bytes| host.check_store(&key, room_bytes).is_ok();
+                fits(2 * DISK_COPIES * backlog_bytes) || !fits(1)
+            })
         };
         self.senders.held_bytes() < REPLY_MAX_BYTES / 2
-            && (!job.may_write || (self.backlog_bytes() < JOURNAL_MAX_BYTES && fits_disks()))
+            && (!job.may_write || self.backlog_bytes() < JOURNAL_MAX_BYTES)
+            && (job.bytes < SMALL_BYTES || fits_disks())
             && (!self.large_replies.is_full() || self.read_bytes(job) < LARGE_REPLY_BYTES)
     }
 
@@ -131,7 +143,7 @@ impl Leader {
     }
 
     pub fn loaded(&mut self, load: &Load, record: Result<Bytes, String>, host: &impl Host) {
-        if !self.waiting.finish_load(load) {
+        if !self.waiting.finish_load(load, record.as_ref().map_or(0, Bytes::len)) {
             return;
         }
         let places = self.waiting.places_of(&load.key);
@@ -144,10 +156,13 @@ impl Leader {
         };
         self.waiting.provide(&load.key, record.len(), Some(host.now_ms()));
         self.cache.add_loaded(&load.key, record);
-        // Only the oldest request may go on collecting keys in a cache that cannot be emptied.
-        self.cache.evict(self.limits.cache_bytes, |key| self.waiting.wants(key));
         let max_bytes = (self.limits.cache_bytes / 2).max(2 * self.limits.value_max_bytes);
-        let is_crowded = self.cache.bytes() > self.limits.cache_bytes + max_bytes;
+        let crowded_bytes = self.limits.cache_bytes + max_bytes;
+        if self.cache.bytes() > crowded_bytes {
+            self.cache.evict(self.limits.cache_bytes, |key| self.waiting.wants(key));
+        }
+        // Only the oldest request may go on collecting keys in a cache that cannot be emptied.
+        let is_crowded = self.cache.bytes() > crowded_bytes;
         let oldest = self.waiting.oldest().map(|(place, _)| place);
         for place in places {
             match self.waiting.held_bytes(place) {
@@ -198,11 +213,17 @@ impl Leader {
         let version = Version { counter: self.version.counter + 1, ..self.version };
         let backlog_bytes = self.backlog_bytes();
         let mut draft = Draft::new(&mut self.cache, host, version, self.time_ms);
-        let (value_max_bytes, reply_max_bytes) = (self.limits.value_max_bytes, REPLY_MAX_BYTES);
-        let limits = kvasir_commands::Limits { value_max_bytes, reply_max_bytes };
+        let limits = kvasir_commands::Limits {
+            value_max_bytes: self.limits.value_max_bytes,
+            reply_max_bytes: REPLY_MAX_BYTES,
+            copied_max_bytes: COPIED_MAX_BYTES,
+        };
         let reply = job.request.run(&mut draft, limits);
         let seen = if is_planted(Bug::DirtyRead) { 0 } else { draft.seen };
-        let reply = reply.map_err(|_| Refusal::ReplyTooLarge(REPLY_MAX_BYTES));
+        let reply = reply.map_err(|exceeded| match exceeded {
+            Exceeded::Reply => Refusal::ReplyTooLarge(REPLY_MAX_BYTES),
+            Exceeded::Copying => Refusal::CopiesTooMuch(COPIED_MAX_BYTES),
+        });
         let (reply, changes) =
             match reply.and_then(|reply| Ok((reply, draft.finish(backlog_bytes)?))) {
                 Ok(outcome) => outcome,

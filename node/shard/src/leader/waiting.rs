@@ -11,10 +11,9 @@ use kvasir_commands::Request;
 use kvasir_core::id::NodeId;
 use kvasir_journal::planted::{Bug, is_planted};
 
+use super::cache::ENTRY_BYTES;
+use super::load_window::LoadWindow;
 use crate::host::{Key, Load};
-
-/// The loads under way. Their sizes are unknown until they arrive.
-const LOADS_MAX: usize = 1_024;
 
 /// The sender of a request, and its number there.
 pub(super) type RequestId = (NodeId, u64);
@@ -34,7 +33,7 @@ struct Waiter {
     job: Job,
     keys: Vec<Key>,
     missing: usize,
-    /// The size of the records that it keeps cached.
+    /// The memory of the entries that it keeps cached.
     held_bytes: usize,
 }
 
@@ -55,7 +54,7 @@ pub(super) struct Waiting {
     ready: BTreeSet<u64>,
     wanted: HashMap<Key, WantedKey>,
     planned: VecDeque<Load>,
-    loading: usize,
+    window: LoadWindow,
     /// Numbers places and loads.
     last: u64,
     bytes: usize,
@@ -64,7 +63,8 @@ pub(super) struct Waiting {
 impl Waiting {
     pub fn new(term: u64) -> Self {
         let (waiters, places, ready, wanted, planned) = Default::default();
-        Self { term, waiters, places, ready, wanted, planned, loading: 0, last: 0, bytes: 0 }
+        let window = LoadWindow::new();
+        Self { term, waiters, places, ready, wanted, planned, window, last: 0, bytes: 0 }
     }
 
     pub fn len(&self) -> usize {
@@ -99,7 +99,7 @@ impl Waiting {
             if !wanted.places.insert(place) {
                 continue;
             }
-            let size = cached(key);
+            let size = cached(key).map(|bytes| ENTRY_BYTES + bytes);
             (missing, held_bytes) =
                 (missing + usize::from(size.is_none()), held_bytes + size.unwrap_or(0));
             if size.is_none() && wanted.load.is_none() {
@@ -116,14 +116,17 @@ impl Waiting {
         self.waiters.insert(place, Waiter { job, keys, missing, held_bytes });
     }
 
-    pub fn take_loads(&mut self) -> Vec<Load> {
+    pub fn take_loads(&mut self, now_ms: u64) -> Vec<Load> {
         let mut loads = Vec::new();
-        while self.loading + loads.len() < LOADS_MAX
-            && let Some(load) = self.planned.pop_front()
-        {
-            loads.extend(Some(load).filter(|load| self.is_awaited(load)));
+        while let Some(load) = self.planned.pop_front_if(|_| self.window.has_room(now_ms)) {
+            if self.is_awaited(&load) {
+                self.window.begin();
+                loads.push(load);
+            }
         }
-        self.loading += loads.len();
+        if self.planned.is_empty() {
+            self.window.release_room();
+        }
         loads
     }
 
@@ -132,9 +135,11 @@ impl Waiting {
     }
 
     /// Notes the end of a load, and returns whether its result counts.
-    pub fn finish_load(&mut self, load: &Load) -> bool {
+    pub fn finish_load(&mut self, load: &Load, record_bytes: usize) -> bool {
         let is_own = load.id.0 == self.term;
-        self.loading -= usize::from(is_own);
+        if is_own {
+            self.window.finish(record_bytes);
+        }
         is_own && (self.is_awaited(load) || is_planted(Bug::LateLoad))
     }
 
@@ -146,7 +151,7 @@ impl Waiting {
         for place in &wanted.places {
             let waiter = self.waiters.get_mut(place).expect("only waiters want keys");
             waiter.job.loaded_ms = now_ms.unwrap_or(waiter.job.loaded_ms);
-            waiter.held_bytes += bytes;
+            waiter.held_bytes += ENTRY_BYTES + bytes;
             waiter.missing -= 1;
             if waiter.missing == 0 {
                 self.ready.insert(*place);

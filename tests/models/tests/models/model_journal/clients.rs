@@ -16,7 +16,7 @@ const UNKNOWN_MAX: usize = 7;
 type State = [Option<(i64, bool)>; 2];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Command {
+pub enum Command {
     Get,
     Set(i64),
     SetWithTtl(i64),
@@ -159,6 +159,10 @@ impl Clients {
         });
     }
 
+    pub fn is_idle(&self) -> bool {
+        self.open.is_empty()
+    }
+
     fn unknown(&self) -> usize {
         self.history.iter().filter(|one| one.optional && one.call.may_write()).count()
     }
@@ -215,7 +219,13 @@ impl World {
         if self.nodes[node].member.is_none() || under_way >= 2 || is_apart {
             return;
         }
-        let (commands, mut request) = (self.draw_commands(), RequestBuilder::new(false));
+        let commands = self.draw_commands();
+        self.submit(node, commands);
+    }
+
+    /// Takes commands, each with the index of its key.
+    pub fn submit(&mut self, node: usize, commands: Vec<(usize, Command)>) {
+        let mut request = RequestBuilder::new(false);
         let watch = self.clients.watches[node].take().filter(|_| self.one_in(3));
         if let Some((key, _, stamp)) = watch {
             request.require(0, &Bytes::from(KEYS[key]), stamp);

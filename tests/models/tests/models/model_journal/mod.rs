@@ -9,6 +9,7 @@
 //! Every history must be strictly serializable, and once the faults end, every node must serve.
 
 mod clients;
+mod deposed;
 mod faults;
 mod node;
 mod owners;
@@ -35,12 +36,14 @@ enum Weakness {
     TrustRollback,
     /// A clear is answered once a majority is fenced, without settling the shard.
     ClearUnsettled,
+    /// A store carries the node's current reclaim generation, without a confirmed round.
+    CurrentGeneration,
 }
 
 fn run(seed: u64, weakness: Option<Weakness>) -> Result<World, String> {
     plant(if let Some(Weakness::Planted(bug)) = weakness { Some(bug) } else { None });
     let mut world = World::new(seed, weakness);
-    world.run();
+    world.run_until(world::END_MS);
     plant(None);
     world.check().map(|()| world)
 }

@@ -76,10 +76,6 @@ impl Host for NodeHost {
     fn check_store(&self, _: &Key, _: u64) -> Result<(), Refusal> {
         Ok(())
     }
-
-    fn least_room_bytes(&self) -> u64 {
-        u64::MAX
-    }
 }
 
 pub fn position(journal: &[u8]) -> Position {

@@ -45,7 +45,10 @@ impl World {
         self.begin(node, Work::Load(load, Bytes::new()));
     }
 
-    pub fn begin_store(&mut self, node: usize, store: Store) {
+    pub fn begin_store(&mut self, node: usize, mut store: Store) {
+        if self.weakness == Some(Weakness::CurrentGeneration) {
+            store.generation = self.generation;
+        }
         self.begin(node, Work::Store(store));
     }
 
@@ -133,7 +136,9 @@ impl World {
                 member.loaded(&load, has_majority.then_some(record).ok_or_else(String::new), host);
             }
             Work::Store(Store { changes, ticket, .. }) => {
-                changes.into_iter().for_each(|change| member.stored(ticket, change, has_majority));
+                changes
+                    .into_iter()
+                    .for_each(|change| _ = member.stored(ticket, change, has_majority));
             }
         });
     }
@@ -169,7 +174,7 @@ impl World {
     }
 
     /// Erases what all owners have held as a tombstone for two generations.
-    fn erase_tombstones(&mut self) {
+    pub fn erase_tombstones(&mut self) {
         let Some(owners) = self.settled_owners() else { return };
         for (key, (record, _)) in self.nodes[owners[0]].disk.records.clone() {
             let is_old = |node: &usize| {

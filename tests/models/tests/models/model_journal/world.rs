@@ -31,7 +31,7 @@ pub const EVENTS: [&str; 11] = [
 const FAULTS_END_MS: u64 = 6_000;
 /// From then on, no request may fail.
 pub const FAULT_FREE_MS: u64 = FAULTS_END_MS + 6_000;
-const END_MS: u64 = FAULT_FREE_MS + 1_000;
+pub const END_MS: u64 = FAULT_FREE_MS + 1_000;
 
 pub enum Event {
     Message {
@@ -64,6 +64,7 @@ pub struct World {
     pub rng: Rng,
     pub weakness: Option<Weakness>,
     pub now_ms: u64,
+    faults_end_ms: u64,
     /// By their time and then in the order of their creation, each with its node.
     events: BTreeMap<(u64, u64), (usize, Event)>,
     last_event: u64,
@@ -99,6 +100,7 @@ impl World {
             rng,
             weakness,
             now_ms: 0,
+            faults_end_ms: FAULTS_END_MS,
             events: BTreeMap::new(),
             last_event: 0,
             partition,
@@ -119,8 +121,15 @@ impl World {
         world
     }
 
+    /// Returns a world in which only the caller makes requests and faults.
+    pub fn scripted(weakness: Option<Weakness>) -> Self {
+        let mut world = Self { faults_end_ms: 0, ..Self::new(0, weakness) };
+        world.events.retain(|_, (_, event)| !matches!(event, Event::Client));
+        world
+    }
+
     pub fn is_faulty(&self) -> bool {
-        self.now_ms < FAULTS_END_MS
+        self.now_ms < self.faults_end_ms
     }
 
     pub fn note(&mut self, event: &'static str) {
@@ -166,11 +175,10 @@ impl World {
         self.transmit(from, to, || Event::Message { from, message: message.clone(), epoch });
     }
 
-    pub fn run(&mut self) {
+    pub fn run_until(&mut self, end_ms: u64) {
         let mut next_step_ms = 0;
-        while let Some(((at_ms, _), (node, event))) = self.events.pop_first()
-            && at_ms < END_MS
-        {
+        while let Some(first) = self.events.first_entry().filter(|first| first.key().0 < end_ms) {
+            let ((at_ms, _), (node, event)) = first.remove_entry();
             self.now_ms = at_ms;
             if at_ms >= next_step_ms {
                 next_step_ms = at_ms + 10;
@@ -185,6 +193,7 @@ impl World {
                 _ => self.handle(node, event),
             }
         }
+        self.now_ms = end_ms;
     }
 
     fn handle(&mut self, node: usize, event: Event) {

@@ -76,7 +76,7 @@ impl From<Failure> for RedisReply {
                 format!("MISCONF nothing was stored: {}. try: delete keys", Refusal::DiskFull)
             }
             Failure::Refused(refusal) if refusal.is_for_size() => {
-                format!("ERR not run: {refusal}. try: fewer keys at a time")
+                format!("ERR not run: {refusal}. try: fewer keys or commands at a time")
             }
             Failure::Refused(refusal) => format!("NOTRUN {refusal}. try: kvasir status"),
         })
