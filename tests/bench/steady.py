@@ -97,7 +97,8 @@ def main():
             large.result()
             memory.append(take_peaks(server))
             count, peaks = takeovers() - before, ", ".join(f"{peak:.0f}" for peak in memory[-1])
-            print_row(f"{row * seconds / 60:.1f}", f"{sample.rate:,.0f}", f"{sample.p99_ms:.1f}", str(len(errors)), f"{count:.0f}", peaks)
+            speed = f"{sample.rate:,.0f}", f"{sample.p99_ms:.1f}"
+            print_row(f"{row * seconds / 60:.1f}", *speed, str(len(errors)), f"{count:.0f}", peaks)
     middle, last = (max(map(max, memory[start : start + ROWS // 3])) for start in (ROWS // 3, ROWS // 3 * 2))
     if errors or count > 1 or last > 1.25 * middle:
         raise RuntimeError(f"{len(errors)} errors and {count:.0f} takeovers; memory went from {middle:.0f} to {last:.0f} MiB")

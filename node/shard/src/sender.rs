@@ -18,8 +18,8 @@ use crate::message::{Done, LARGE_REPLY_BYTES, Message, Refusal, Relayed, Run, Ve
 
 /// Clients repeat a request after five seconds of silence, so the sender gives up well before.
 const GIVE_UP_MS: u64 = 2_500;
-/// A second try of a read puts that off by at most this long.
-const RESTART_MAX_MS: u64 = 2_000;
+/// A large request, or the second try of a read, gets at most this much more.
+const EXTRA_MAX_MS: u64 = 2_000;
 /// A request is repeated after this long, and a further millisecond for each of these many bytes.
 const RESEND_MS: u64 = 400;
 const RESEND_BYTES_PER_MS: usize = 8 << 10;
@@ -34,6 +34,7 @@ struct Pending<T> {
     request: Bytes,
     may_write: bool,
     arrived_ms: u64,
+    give_up_ms: u64,
     /// A read may be made once more, as a new request.
     may_restart: bool,
     /// The latest copy, or 0 if none was sent.
@@ -87,7 +88,17 @@ impl<T> Sender<T> {
             self.unanswered_ms = arrived_ms;
         }
         let (may_restart, copy, sent_ms) = (!may_write, 0, 0);
-        self.add(Pending { client, request, may_write, arrived_ms, may_restart, copy, sent_ms });
+        let give_up_ms = arrived_ms + GIVE_UP_MS + transfer_ms(&request).min(EXTRA_MAX_MS);
+        self.add(Pending {
+            client,
+            request,
+            may_write,
+            arrived_ms,
+            give_up_ms,
+            may_restart,
+            copy,
+            sent_ms,
+        });
     }
 
     fn add(&mut self, pending: Pending<T>) {
@@ -151,8 +162,8 @@ impl<T> Sender<T> {
                 Err(Failure::ReplyLost | Failure::Refused(Refusal::Overloaded))
                     if one.may_restart =>
                 {
-                    let arrived_ms = now_ms.min(one.arrived_ms + RESTART_MAX_MS);
-                    self.add(Pending { arrived_ms, may_restart: false, copy: 0, ..one });
+                    let give_up_ms = GIVE_UP_MS + now_ms.min(one.arrived_ms + EXTRA_MAX_MS);
+                    self.add(Pending { give_up_ms, may_restart: false, copy: 0, ..one });
                 }
                 result => out.answers.push(one.answer(result, reply.load_ms)),
             }
@@ -177,8 +188,7 @@ impl<T> Sender<T> {
 
     fn overdue(&self, now_ms: u64) -> Vec<u64> {
         let is_overdue = |one: &Pending<T>| {
-            let transfer_ms = (one.request.len() / RESEND_BYTES_PER_MS) as u64;
-            one.copy > 0 && now_ms >= one.sent_ms + RESEND_MS + transfer_ms
+            one.copy > 0 && now_ms >= one.sent_ms + RESEND_MS + transfer_ms(&one.request)
         };
         self.pending.iter().filter(|(_, one)| is_overdue(one)).map(|(number, _)| *number).collect()
     }
@@ -234,6 +244,10 @@ impl<T> Sender<T> {
     }
 }
 
+fn transfer_ms(request: &Bytes) -> u64 {
+    (request.len() / RESEND_BYTES_PER_MS) as u64
+}
+
 fn votes_for(acceptor: &Acceptor, ballot: Ballot) -> bool {
     acceptor.confirms(ballot) || is_planted(Bug::NoSenderVote)
 }
@@ -248,7 +262,7 @@ pub(crate) struct SendContext<'a> {
 
 impl<T> Pending<T> {
     fn is_too_old(&self, now_ms: u64) -> bool {
-        now_ms >= self.arrived_ms + GIVE_UP_MS
+        now_ms >= self.give_up_ms
     }
 
     fn answer(self, result: Result<Bytes, Failure>, load_ms: u64) -> (T, RequestResult) {

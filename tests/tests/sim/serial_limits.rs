@@ -150,3 +150,23 @@ fn read_that_waits_too_long_at_the_leader_is_made_once_more() {
         assert_eq!(last_reply(&db, host, &[exists]).await, "0");
     });
 }
+
+#[test]
+fn large_write_gets_more_time_for_its_commit() {
+    run(async {
+        let db = cluster(20, (3, 3), &[]).await;
+        let host = leader(&db).await;
+        let pause_others = |is_paused| (1..3).for_each(|at| db.pause((host + at) % 3, is_paused));
+        let set = async |bytes: usize| {
+            let set = vec!["SET".into(), bytes.to_string().into(), vec![1; bytes].into()];
+            last_reply(&db, host, &[set]).await
+        };
+        let pause = async {
+            pause_others(true);
+            sleep(Duration::from_millis(2_700)).await;
+            pause_others(false);
+        };
+        let ((), small, large) = tokio::join!(pause, set(1), set(12 << 20));
+        assert!(small.starts_with("-UNKNOWN") && large == "OK", "{small}, {large}");
+    });
+}
