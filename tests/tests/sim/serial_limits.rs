@@ -87,12 +87,15 @@ async fn last_reply(db: &Database, host: usize, commands: &[Vec<Bytes>]) -> Stri
 #[test]
 fn nearly_full_disk_of_one_node_delays_no_large_write() {
     run(async {
-        let db = cluster(16, (3, 3), &[]).await;
-        let host = leader(&db).await;
-        db.disk((host + 1) % 3).set_capacity(Some(32 << 20));
+        let mut db = Database(Sim::new(16, 3, &[SERIAL]));
+        db.redis = true;
+        db.disk(2).set_capacity(Some(32 << 20));
+        db.form(3).await;
+        assert_eq!(db.command(0, "SET first 1").await, "OK");
         (0..3).for_each(|host| db.set_disk_latency(host, 50));
         sleep_secs(5).await;
-        let (since, value) = (Instant::now(), Bytes::from(vec![1; 2 << 20]));
+        let host = leader(&db).await;
+        let (since, value) = (Instant::now(), Bytes::from(vec![1; 3 << 20]));
         let set = async |number: u64| {
             sleep(Duration::from_millis(number)).await;
             let set = vec!["SET".into(), format!("key{number}").into(), value.clone()];
