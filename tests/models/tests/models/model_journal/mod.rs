@@ -101,28 +101,28 @@ macro_rules! refuted {
 }
 
 refuted! {
-    accepting_below_a_promise: Planted(IgnorePromise), 1990;
-    serving_an_old_routing_version: Planted(IgnoreVersion), 313;
-    acknowledging_before_the_sync: Planted(AckUnsynced), 43;
+    accepting_below_a_promise: Planted(IgnorePromise), 7331;
+    serving_an_old_routing_version: Planted(IgnoreVersion), 1978;
+    acknowledging_before_the_sync: Planted(AckUnsynced), 89;
     keeping_the_own_journal: Planted(OwnJournal), 2;
-    replying_before_the_commit: Planted(ReplyEarly), 19;
-    reading_uncommitted_changes: Planted(DirtyRead), 78;
-    reading_without_a_confirmation: Planted(NoConfirmation), 60;
-    reading_without_the_vote_of_the_sender: Planted(NoSenderVote), 3928;
+    replying_before_the_commit: Planted(ReplyEarly), 22;
+    reading_uncommitted_changes: Planted(DirtyRead), 147;
+    reading_without_a_confirmation: Planted(NoConfirmation), 132;
+    reading_without_the_vote_of_the_sender: Planted(NoSenderVote), 4672;
     journal_without_receipts: Planted(NoReceipts), 2;
-    running_a_copy_for_another_ballot: Planted(AnyBallot), 292;
+    running_a_copy_for_another_ballot: Planted(AnyBallot), 372;
     running_an_old_copy: Planted(OldCopy), 26;
-    storing_before_the_commit: Planted(StoreEarly), 70;
-    trimming_before_the_store: Planted(TrimEarly), 8;
-    evicting_before_the_store: Planted(EvictEarly), 0;
-    counting_a_late_load: Planted(LateLoad), 165;
-    expiring_without_a_change: Planted(SilentExpiry), 16;
-    keeping_an_outdated_cache: Planted(KeepCache), 399;
+    storing_before_the_commit: Planted(StoreEarly), 346;
+    trimming_before_the_store: Planted(TrimEarly), 9;
+    evicting_before_the_store: Planted(EvictEarly), 1;
+    counting_a_late_load: Planted(LateLoad), 328;
+    expiring_without_a_change: Planted(SilentExpiry), 53;
+    keeping_an_outdated_cache: Planted(KeepCache), 730;
     continuing_the_versions_after_a_loss: Planted(LowVersions), 206;
-    forgetting_a_promise: ForgetPromise, 134;
+    forgetting_a_promise: ForgetPromise, 198;
     loading_from_one_owner: LoadOne, 0;
-    storing_on_one_owner: StoreOne, 0;
-    voting_without_a_reload: NoReload, 52;
-    voting_after_a_rollback: TrustRollback, 49;
-    clearing_without_settling: ClearUnsettled, 281;
+    storing_on_one_owner: StoreOne, 36;
+    voting_without_a_reload: NoReload, 89;
+    voting_after_a_rollback: TrustRollback, 147;
+    clearing_without_settling: ClearUnsettled, 440;
 }
