@@ -75,6 +75,7 @@ mod sequential;
 mod serial;
 mod serial_histories;
 mod serial_limits;
+mod serial_races;
 mod shapes;
 mod siblings;
 mod slow_clock;

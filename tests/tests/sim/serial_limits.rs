@@ -126,7 +126,7 @@ fn store_that_fails_after_a_later_one_has_succeeded_blocks_no_write() {
 fn request_that_would_occupy_the_leader_is_refused_without_any_effect() {
     run(async {
         let db = cluster(18, (3, 3), &[]).await;
-        assert_eq!(db.command(0, "SETRANGE large 4000000 x").await, "4000001");
+        assert_eq!(db.command(0, "SETRANGE large 5000000 x").await, "5000001");
         let appends = vec![vec!["APPEND".into(), "large".into(), "x".into()]; 70];
         let transaction = [&[vec!["MULTI".into()]], &appends[..], &[vec!["EXEC".into()]]].concat();
         let refusal = last_reply(&db, 1, &transaction).await;
@@ -136,7 +136,8 @@ fn request_that_would_occupy_the_leader_is_refused_without_any_effect() {
         let transaction = [vec!["MULTI".into()], del.clone(), del, vec!["EXEC".into()]];
         let refusal = last_reply(&db, 2, &transaction).await;
         assert!(refusal.starts_with("-ERR not run: the request uses more than"), "{refusal}");
-        assert_eq!(db.command(0, "STRLEN large").await, "4000001");
+        assert_eq!(db.command(0, "STRLEN large").await, "5000001");
+        assert_eq!(last_reply(&db, 1, &appends).await, "5000071", "a pipeline runs in steps");
     });
 }
 
@@ -171,5 +172,26 @@ fn large_write_gets_more_time_for_its_commit() {
         };
         let ((), small, large) = tokio::join!(pause, set(1), set(12 << 20));
         assert!(small.starts_with("-UNKNOWN") && large == "OK", "{small}, {large}");
+    });
+}
+
+#[test]
+fn read_that_deletes_an_expired_key_survives_the_loss_of_its_large_reply() {
+    run(async {
+        let db = cluster(21, (3, 3), &[]).await;
+        let old = leader(&db).await;
+        assert_eq!(
+            script(&db, old, "SETRANGE large 2000000 x; SET brief 1 PX 9").await,
+            "2000001; OK"
+        );
+        sleep_secs(1).await;
+        let host = (old + 1) % 3;
+        db.network_faults.limit_frame_size(old, host, 1 << 20);
+        let heal = async {
+            sleep(Duration::from_millis(200)).await;
+            db.heal();
+        };
+        let ((), read) = tokio::join!(heal, script(&db, host, "GET brief; GET large"));
+        assert_eq!(read.len(), "; ".len() + 2_000_001, "{read:.100}");
     });
 }
