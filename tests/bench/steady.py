@@ -1,7 +1,8 @@
 """Full load on a Redis database of mode `serial`, for an hour; for `tests/run bench steady`.
 
 Three nodes have their defaults. 64 connections read and write 200,000 strings of 200 B, while another writes a value of
-16 MiB and reads it back, once a second. Each row covers a twelfth of the time.
+16 MiB and reads it back, once a second. A further one runs a script on a hash of 100,000 fields: each second one that takes
+most of a script's limit, and every tenth second one that never ends. Each row covers a twelfth of the time.
 
 At its end, the run fails if there was an error or a second takeover, or if a node's highest memory in the last third of the
 time is a quarter above that in the middle third.
@@ -20,7 +21,9 @@ from harness import (
     BASE_PORT,
     HOST,
     SERIAL,
+    ErrorReply,
     argument_parser,
+    call,
     encode,
     executable,
     kvasir,
@@ -35,6 +38,10 @@ from throughput import System
 
 NODES, ROWS, KEYS, ERRORS_MAX = 3, 12, 200_000, 100
 LARGE_BYTES, LARGE_KEYS = 16 << 20, 4
+# It returns the sum of the fields that it has incremented.
+LONG_SCRIPT = """local sum = 0
+for field = ARGV[1], ARGV[1] + 9999 do sum = sum + redis.call('HINCRBY', 'counts', field % 100000, 1) end
+return sum"""
 MIXED = f"--workload mixed --keys {KEYS}"
 
 
@@ -51,6 +58,21 @@ def write_large_values(server, seconds):
                     raise RuntimeError(f"a large value got {line!r}")
             if replies.read(len(value)) != value:
                 raise RuntimeError("a large value has changed")
+        time.sleep(max(0, began + 1 - time.monotonic()))
+
+
+def run_long_scripts(server, seconds):
+    end = time.monotonic() + seconds
+    while (began := time.monotonic()) < end:
+        number, port = int(began), server.port + int(began) % NODES
+        try:
+            if call(port, "EVAL", LONG_SCRIPT, 0, number * 10_000) < 10_000:
+                raise RuntimeError("a script has lost increments")
+            if number % 10 == 0:
+                call(port, "EVAL", "while true do end", 0)
+        except ErrorReply as error:
+            if number % 10 or "exceeded its time limit" not in str(error):
+                raise RuntimeError(f"a long script got {error}") from None
         time.sleep(max(0, began + 1 - time.monotonic()))
 
 
@@ -93,8 +115,10 @@ def main():
         table("Under load", ["Minute", "Requests/s", "p99, ms", "Errors", "Takeovers", "Highest memory of each node, MiB"])
         for row in range(1, ROWS + 1):
             large = threads.submit(despite_errors, lambda left: write_large_values(server, left), seconds, errors)
+            scripts = threads.submit(despite_errors, lambda left: run_long_scripts(server, left), seconds, errors)
             sample = despite_errors(lambda left: system.measure(f"{MIXED} --seconds {left}"), seconds, errors)
             large.result()
+            scripts.result()
             memory.append(take_peaks(server))
             count, peaks = takeovers() - before, ", ".join(f"{peak:.0f}" for peak in memory[-1])
             speed = f"{sample.rate:,.0f}", f"{sample.p99_ms:.1f}"

@@ -7,7 +7,7 @@ Kvasir has its defaults, and acknowledges a write once two nodes have synced it.
 turn starts new servers and creates all keys first. Strings have 200 B; list items and the up to ten fields of a hash have
 20 B. An error or a miss fails the run.
 
-"Kvasir, serial" is a database of that mode. It has only strings, so their workloads get tables of their own.
+"Kvasir, serial" is a database of that mode.
 """
 
 import contextlib
@@ -24,15 +24,14 @@ WORKLOADS = {
     "hset": ("`HSET`", "hset"),
     "rpush": ("`RPUSH`", "rpush"),
 }
-ON_STRINGS = ("set", "get", "mixed", "incr")
 MODES = ("Kvasir", "Kvasir, serial")
 
 
-def start_systems(args, is_serial, stack):
+def start_systems(args, stack):
     systems = {}
     for name, program, settings in (
         ("Kvasir", args.kvasir, args.set),
-        ("Kvasir, serial", is_serial and args.kvasir, [*args.set, SERIAL]),
+        ("Kvasir, serial", args.kvasir, [*args.set, SERIAL]),
         ("Kvasir, before", args.before, args.set),
     ):
         if program:
@@ -45,11 +44,11 @@ def start_systems(args, is_serial, stack):
     return systems
 
 
-def compare(args, workloads, is_serial):
+def compare(args, workloads):
     results = Results()
     for turn in range(args.turns):
         with contextlib.ExitStack() as stack:
-            systems, filled = start_systems(args, is_serial, stack), set()
+            systems, filled = start_systems(args, stack), set()
             for workload in workloads:
                 title, fill = WORKLOADS[workload]
                 if fill not in filled:
@@ -58,7 +57,7 @@ def compare(args, workloads, is_serial):
                         system.measure(f"--workload {fill} --keys {args.keys} --fill --connections 192")
                 results.take_turn(turn, title, systems, f"--workload {workload} --keys {args.keys} --seconds {args.seconds}")
     ratios = {f"Ratio to {name.partition(', ')[2]}": ("Kvasir", [name]) for name in systems if name not in MODES}
-    if is_serial and "Valkey, synced" in systems:
+    if "Valkey, synced" in systems:
         ratios["Serial to synced"] = ("Kvasir, serial", ["Valkey, synced"])
     results.print(ratios)
 
@@ -71,9 +70,7 @@ def main():
     args = parser.parse_args()
     print_versions(args.kvasir, args.before, None if args.only_kvasir else "valkey-server")
     print(f"- {args.keys:,} keys of each type; turns: {args.turns}, of {args.seconds:g} s")
-    for is_serial in True, False:
-        if workloads := [workload for workload in args.workloads if (workload in ON_STRINGS) == is_serial]:
-            compare(args, workloads, is_serial)
+    compare(args, args.workloads)
 
 
 if __name__ == "__main__":

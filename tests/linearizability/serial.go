@@ -100,8 +100,8 @@ func runSerial(ctx context.Context, binary, folder string) error {
 	if cluster.stop(); err != nil {
 		return err
 	}
-	// Most requests must load their keys from the owners.
-	p, err := startProcesses(ctx, binary, folder, "redis.collection_cache_bytes=1KiB")
+	// Most requests must load their keys from the owners, and most collections have several pages.
+	p, err := startProcesses(ctx, binary, folder, "redis.collection_cache_bytes=1KiB", "redis.page_bytes=128B")
 	if err != nil {
 		return err
 	}

@@ -18,6 +18,8 @@ var serial = &bucket{name: "redis-0", mode: "serial"}
 var serialWorkloads = []*workload{
 	{"several-strings", serial, []command{readGroup, readOne, mset, msetnx, rename, delTwo, moveAndAppend, setExpiring, watchTwo}},
 	{"transfers", serial, []command{readGroup, transfer, transfer, incrementOne}},
+	severalLists,
+	severalSets,
 }
 
 // A selection is the members of a group in a random order.
@@ -43,6 +45,8 @@ func (s selection) commands(script string) (commands [][]string) {
 		for i, word := range words {
 			if at := slices.Index([]string{"X", "Y", "Z"}, word); at >= 0 {
 				words[i] = s.key.name + ":" + strconv.Itoa(s.members[at])
+			} else if source, isScript := scripts[word]; isScript {
+				words[i] = source
 			}
 		}
 		commands = append(commands, words)
@@ -53,7 +57,7 @@ func (s selection) commands(script string) (commands [][]string) {
 func (s selection) run(op operation, script string) (string, error) {
 	commands := s.commands(script)
 	for _, words := range commands {
-		op.text += strings.Join(words, " ") + " / "
+		op.text += strings.Join(strings.Fields(strings.Join(words, " ")), " ") + " / "
 	}
 	return s.perform(s.key, op, func() (string, error) { return s.send(s.key.bucket, commands...) })
 }

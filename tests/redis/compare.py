@@ -13,6 +13,7 @@ import urllib.request
 
 import ordered_types
 import redis
+import several_keys
 
 KEYS = [b"a", b"b", b"key three", b"\x00\xff"]
 VALUES = [b"", b"1", b"-7", b"word", b"two words\r\n", bytes(range(256)), b"x" * 5000]
@@ -271,6 +272,16 @@ def ordered_batch(rng, number):
     return [mixed()]
 
 
+def in_transaction(make_batch):
+    """A database of mode `serial` takes a blocking pop only where that does not wait."""
+
+    def make(rng, number):
+        batch = make_batch(rng, number)
+        return [[b"MULTI"], *batch, [b"EXEC"]] if batch[0][0].startswith(b"B") else batch
+
+    return make
+
+
 def compare(peer, ports, protocol, make_batch, rounds, seed):
     rng = random.Random(f"{seed} {protocol}")
     redis_ = Connection(socket.AF_UNIX, peer, protocol)
@@ -297,17 +308,19 @@ def compare(peer, ports, protocol, make_batch, rounds, seed):
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--serial", action="store_true", help="the databases have the mode serial")
     parser.add_argument("peer", help="the socket of a Redis server")
     parser.add_argument("ports", type=int, nargs="+", help="the Redis ports of the nodes")
     arguments = parser.parse_args()
-    for types, make_batch, protocol, rounds in [
-        ("strings, hashes and sets", basic_batch, 3, 4000),
-        ("lists and sorted sets", ordered_batch, 2, 2500),
-        ("lists and sorted sets", ordered_batch, 3, 2500),
-    ]:
+    ordered = in_transaction(ordered_batch) if arguments.serial else ordered_batch
+    parts = [("strings, hashes and sets", basic_batch, 3, 4000)]
+    parts += [("lists and sorted sets", ordered, protocol, 2500) for protocol in (2, 3)]
+    parts += [("several keys", several_keys.batch, protocol, 2500) for protocol in (2, 3) if arguments.serial]
+    for types, make_batch, protocol, rounds in parts:
         compare(arguments.peer, arguments.ports, protocol, make_batch, rounds, arguments.seed)
         print(f"{rounds} random commands on {types} returned the same replies as Redis over RESP{protocol}")
-    travels_together(arguments.ports[0])
+    if not arguments.serial:
+        travels_together(arguments.ports[0])
 
 
 if __name__ == "__main__":

@@ -20,11 +20,18 @@ pub(crate) struct KeyAccess {
     pub may_write: bool,
     /// The key's database, if an argument names it.
     pub database: Option<u8>,
+    /// The key's position, if it is not that of the argument.
+    pub position: Option<usize>,
 }
 
 impl KeyAccess {
-    pub const READ: Self =
-        Self { needs_read_right: true, needs_load: true, may_write: false, database: None };
+    pub const READ: Self = Self {
+        needs_read_right: true,
+        needs_load: true,
+        may_write: false,
+        database: None,
+        position: None,
+    };
     /// A write whose reply reveals stored data, so that it also needs the right to read.
     pub const READ_WRITE: Self = Self { may_write: true, ..Self::READ };
     /// A write that depends on the old value, but reveals at most its presence or length.

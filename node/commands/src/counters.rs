@@ -4,6 +4,7 @@ use core::fmt::NumBuffer;
 
 use bytes::Bytes;
 use kvasir_core::redis::number::RedisFloat;
+use kvasir_core::version::RedisType;
 
 use crate::call::{Call, integer};
 use crate::error::{CommandError, CommandResult};
@@ -29,29 +30,36 @@ pub(crate) fn decrby(call: &mut Call, args: &[Bytes]) -> CommandResult {
 }
 
 fn add(call: &mut Call, key: &Bytes, amount: i64) -> CommandResult {
-    let old = call.peek(key);
-    let number = old.as_ref().map_or(Ok(0), |old| integer(&old.value))?;
-    let Some(sum) = number.checked_add(amount) else {
-        return Err(CommandError::new("ERR increment or decrement would overflow"));
-    };
-    let value = Bytes::copy_from_slice(sum.format_into(&mut NumBuffer::new()).as_bytes());
-    call.update_value(key, old.as_ref(), value)?;
+    let old = call.peek_as(key, RedisType::String)?;
+    let sum = add_integers(old.as_ref().map_or(Ok(0), |old| integer(&old.value))?, amount)?;
+    call.update_value(key, old.as_ref(), integer_text(sum))?;
     call.reply.integer(sum)
 }
 
-fn float(text: &[u8]) -> CommandResult<RedisFloat> {
+pub(crate) fn add_integers(number: i64, amount: i64) -> CommandResult<i64> {
+    number.checked_add(amount).ok_or(CommandError::new("ERR increment or decrement would overflow"))
+}
+
+pub(crate) fn integer_text(number: i64) -> Bytes {
+    Bytes::copy_from_slice(number.format_into(&mut NumBuffer::new()).as_bytes())
+}
+
+pub(crate) fn float(text: &[u8]) -> CommandResult<RedisFloat> {
     let number = if text.len() <= FLOAT_MAX_BYTES { RedisFloat::parse(text) } else { None };
-    number.ok_or(CommandError::new("ERR value is not a valid float"))
+    number.ok_or(CommandError::NOT_A_FLOAT)
+}
+
+/// Returns the sum as text.
+pub(crate) fn add_floats(number: RedisFloat, amount: RedisFloat) -> CommandResult<Bytes> {
+    let sum = number.checked_add(amount).map(RedisFloat::to_bytes);
+    sum.ok_or(CommandError::new("ERR increment would produce NaN or Infinity"))
 }
 
 /// The reply is a bulk string in RESP3 too.
 pub(crate) fn incrbyfloat(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    let old = call.peek(&args[1]);
+    let old = call.peek_as(&args[1], RedisType::String)?;
     let number = old.as_ref().map_or(Ok(RedisFloat::from_integer(0)), |old| float(&old.value))?;
-    let Some(sum) = number.checked_add(float(&args[2])?) else {
-        return Err(CommandError::new("ERR increment would produce NaN or Infinity"));
-    };
-    let value = sum.to_bytes();
+    let value = add_floats(number, float(&args[2])?)?;
     call.update_value(&args[1], old.as_ref(), value.clone())?;
     call.reply.bulk(&value)
 }

@@ -4,13 +4,18 @@ use std::borrow::Cow;
 
 use kvasir_core::limits::KEY_MAX_BYTES;
 
-/// The limit at which a request was stopped halfway. Its changes must be discarded.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum Exceeded {
-    #[error("the reply exceeds its limit")]
+/// Why a request was stopped halfway. Its changes must be discarded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Stopped {
+    /// The reply exceeds its limit.
     Reply,
-    #[error("the copied values exceed their limit")]
+    /// The copied values exceed theirs.
     Copying,
+    Work,
+    /// A script has exceeded a limit of its own, which this error line names.
+    Script(String),
+    /// The request has to be repeated with the sources of its scripts.
+    UnknownScript,
 }
 
 #[derive(Debug)]
@@ -18,7 +23,7 @@ pub(crate) enum CommandError {
     /// The command's reply is this error, and the request goes on. It may quote any bytes.
     Reply(Cow<'static, [u8]>),
     /// Ends the whole request.
-    Exceeded(Exceeded),
+    Stopped(Stopped),
 }
 
 pub(crate) type CommandResult<T = ()> = Result<T, CommandError>;
@@ -26,6 +31,10 @@ pub(crate) type CommandResult<T = ()> = Result<T, CommandError>;
 impl CommandError {
     pub const SYNTAX: Self = Self::new("ERR syntax error");
     pub const NOT_AN_INTEGER: Self = Self::new("ERR value is not an integer or out of range");
+    pub const NOT_A_FLOAT: Self = Self::new("ERR value is not a valid float");
+    pub const NO_SUCH_KEY: Self = Self::new("ERR no such key");
+    pub const WRONG_TYPE: Self =
+        Self::new("WRONGTYPE Operation against a key holding the wrong kind of value");
 
     pub const fn new(text: &'static str) -> Self {
         Self::Reply(Cow::Borrowed(text.as_bytes()))
@@ -47,6 +56,14 @@ impl CommandError {
 
     pub fn invalid_key() -> Self {
         Self::formatted(format!("ERR a key must be 1 to {KEY_MAX_BYTES} bytes"))
+    }
+
+    pub fn damaged(key: &[u8]) -> Self {
+        Self::formatted(format!(
+            "ERR the key '{}' is damaged: a part of it was lost with its replicas. try: DEL, and \
+             write it again",
+            key.escape_ascii()
+        ))
     }
 
     pub fn value_too_long(max_bytes: usize) -> Self {

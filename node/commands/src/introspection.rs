@@ -2,14 +2,20 @@
 
 use bytes::Bytes;
 use kvasir_core::redis::number::parse_integer;
+use kvasir_core::version::RedisType;
+use kvasir_pages::Direction;
 
 use crate::call::{Call, integer, keyword};
+use crate::collection::Collection;
 use crate::error::{CommandError, CommandResult};
+use crate::keyspace::Entry;
 
 /// Estimated overhead per key, beyond its name and its value.
 const KEY_OVERHEAD_BYTES: usize = 64;
 /// Redis keeps a string of up to this length in one allocation with its header.
 const EMBEDDED_MAX_BYTES: usize = 44;
+/// The size of a large collection is estimated from this many elements of each index.
+const SAMPLES: usize = 16;
 /// Redis quotes no more of an unknown subcommand.
 const QUOTED_MAX_BYTES: usize = 128;
 
@@ -52,7 +58,10 @@ pub(crate) fn object(call: &mut Call, args: &[Bytes]) -> CommandResult {
     let [_, _, key] = args else { return Err(wrong_arity(call, &args[1])) };
     let Some(entry) = call.read(key) else { return call.reply.null() };
     match property {
-        Property::Encoding => call.reply.bulk(encoding(&entry.value).as_bytes()),
+        Property::Encoding => {
+            let name = encoding(call, key, entry)?;
+            call.reply.bulk(name.as_bytes())
+        }
         Property::RefCount => call.reply.integer(1),
         Property::Frequency => Err(CommandError::new(
             "ERR An LFU maxmemory policy is not selected, access frequency not tracked. Please \
@@ -65,13 +74,49 @@ pub(crate) fn object(call: &mut Call, args: &[Bytes]) -> CommandResult {
     }
 }
 
-/// Returns the encoding that Redis would use after a `SET` of this value.
-fn encoding(value: &[u8]) -> &'static str {
-    match value.len() {
-        length if length > EMBEDDED_MAX_BYTES => "raw",
-        _ if parse_integer(value).is_some() => "int",
-        _ => "embstr",
+/// Returns the encoding that Redis would use for a new key with this value. A collection with pages
+/// counts as large.
+fn encoding(call: &mut Call, key: &Bytes, entry: Entry) -> CommandResult<&'static str> {
+    let large = match entry.kind {
+        RedisType::String if entry.value.len() > EMBEDDED_MAX_BYTES => return Ok("raw"),
+        RedisType::String => return Ok(parse_integer(&entry.value).map_or("embstr", |_| "int")),
+        RedisType::List => return Ok("quicklist"),
+        RedisType::SortedSet => "skiplist",
+        RedisType::Hash | RedisType::Set => "hashtable",
+    };
+    if entry.tree().is_some() {
+        return Ok(large);
     }
+    let (kind, mut are_short, mut are_integers) = (entry.kind, true, true);
+    let mut collection = Collection::of(call, key, entry)?;
+    collection.for_each_named(&mut call.data, |name, value| {
+        are_short &= name.len().max(value.len()) <= 64;
+        are_integers &= parse_integer(name).is_some();
+        Ok(())
+    })?;
+    Ok(match (kind, collection.len()) {
+        (RedisType::Set, ..=512) if are_integers => "intset",
+        (RedisType::Hash, ..=512) | (_, ..=128) if are_short => "listpack",
+        _ => large,
+    })
+}
+
+/// Estimates the size of a key's value and pages.
+fn value_bytes(call: &mut Call, key: &Bytes, entry: Entry) -> CommandResult<usize> {
+    let mut bytes = entry.value.len();
+    if entry.tree().is_some() {
+        let mut collection = Collection::of(call, key, entry)?;
+        let (length, mut sampled) = (collection.len(), 0);
+        let samples = length.min(SAMPLES);
+        for index in 0..collection.indexes() {
+            collection.read(&mut call.data, index, (0..samples, Direction::Forward), |one| {
+                sampled += 2 + one.key.len() + one.value.len();
+                Ok(())
+            })?;
+        }
+        bytes += sampled * length / samples.max(1);
+    }
+    Ok(bytes)
 }
 
 pub(crate) fn memory(call: &mut Call, args: &[Bytes]) -> CommandResult {
@@ -85,10 +130,9 @@ pub(crate) fn memory(call: &mut Call, args: &[Bytes]) -> CommandResult {
             _ => return Err(CommandError::SYNTAX),
         }
     }
-    match call.peek(key) {
-        Some(entry) => call.reply.count(KEY_OVERHEAD_BYTES + key.len() + entry.value.len()),
-        None => call.reply.null(),
-    }
+    let Some(entry) = call.peek(key) else { return call.reply.null() };
+    let bytes = value_bytes(call, key, entry)?;
+    call.reply.count(KEY_OVERHEAD_BYTES + key.len() + bytes)
 }
 
 /// Answers the subcommand `HELP`, and refuses any other.

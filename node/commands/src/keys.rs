@@ -1,10 +1,12 @@
-//! Commands on keys of any type: deleting, testing, renaming and copying.
+//! Commands on keys of any type: deleting, testing, renaming, copying and moving.
 
 use bytes::Bytes;
 use kvasir_core::ring::DATABASES;
+use kvasir_core::version::RedisType;
 
 use crate::access::KeyAccess;
 use crate::call::{Call, check_key, integer, is_valid_key};
+use crate::collection::Collection;
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Entry;
 
@@ -26,29 +28,33 @@ pub(crate) fn exists(call: &mut Call, args: &[Bytes]) -> CommandResult {
 }
 
 pub(crate) fn type_of(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    let name = if call.read(&args[1]).is_some() { "string" } else { "none" };
+    let name = call.read(&args[1]).map_or("none", |entry| entry.kind.name());
     call.reply.simple(name)
 }
 
 pub(crate) fn rename(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    move_key(call, &args[1], &args[2], true)?;
+    rename_key(call, &args[1], &args[2], true)?;
     call.reply.ok()
 }
 
 pub(crate) fn renamenx(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    let is_moved = move_key(call, &args[1], &args[2], false)?;
+    let is_moved = rename_key(call, &args[1], &args[2], false)?;
     call.reply.integer(is_moved)
 }
 
 /// Returns whether the key was moved.
-fn move_key(call: &mut Call, from: &Bytes, to: &Bytes, replaces: bool) -> CommandResult<bool> {
+fn rename_key(call: &mut Call, from: &Bytes, to: &Bytes, replaces: bool) -> CommandResult<bool> {
     check_destination(from, to)?;
-    let entry = call.peek(from).ok_or(CommandError::new("ERR no such key"))?;
-    let is_moved = from != to && store(call, to, entry, replaces)?;
-    if is_moved {
-        call.overwrite(from, None)?;
+    let entry = call.peek(from).ok_or(CommandError::NO_SUCH_KEY)?;
+    let old = call.peek(to);
+    if from == to || (old.is_some() && !replaces) {
+        return Ok(false);
     }
-    Ok(is_moved)
+    match entry.tree() {
+        Some(_) => Collection::of(call, from, entry)?.rename(call, to)?,
+        None => store(call, to, old, entry)?,
+    }
+    call.overwrite(from, None).map(|()| true)
 }
 
 /// An invalid destination fails even if the source is absent, unless that is invalid too.
@@ -56,15 +62,12 @@ fn check_destination(from: &[u8], to: &[u8]) -> CommandResult {
     if is_valid_key(from) { check_key(to) } else { Ok(()) }
 }
 
-/// Stores an entry under another key. Returns `false` if that exists and must not be replaced.
-fn store(call: &mut Call, key: &Bytes, entry: Entry, replaces: bool) -> CommandResult<bool> {
-    let old = call.peek(key);
-    if old.is_some() && !replaces {
-        return Ok(false);
+/// Stores a string or an inline collection under another key, which holds `old`.
+fn store(call: &mut Call, key: &Bytes, old: Option<Entry>, entry: Entry) -> CommandResult {
+    if entry.kind == RedisType::String {
+        call.check_value(&entry.value)?;
     }
-    call.check_value(&entry.value)?;
-    call.update(key, old.as_ref(), Some(entry))?;
-    Ok(true)
+    call.update(key, old.as_ref(), Some(entry))
 }
 
 #[derive(Default)]
@@ -111,16 +114,51 @@ pub(crate) fn copy_access(args: &[Bytes], position: usize) -> KeyAccess {
 }
 
 pub(crate) fn copy(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    let (from, to, options) = (&args[1], &args[2], CopyOptions::parse(&args[3..])?);
-    let to_database = options.database.unwrap_or(call.database);
-    if to_database == call.database && from == to {
+    let is_copied = copy_key(call, &args[1], &args[2], CopyOptions::parse(&args[3..])?)?;
+    call.reply.integer(is_copied)
+}
+
+/// Returns whether the key was copied.
+fn copy_key(
+    call: &mut Call,
+    from: &Bytes,
+    to: &Bytes,
+    options: CopyOptions,
+) -> CommandResult<bool> {
+    let (from_database, to_database) = (call.database, options.database.unwrap_or(call.database));
+    if to_database == from_database && from == to {
         return Err(CommandError::new("ERR source and destination objects are the same"));
     }
     check_destination(from, to)?;
-    let Some(entry) = call.read(from) else { return call.reply.integer(0) };
+    let Some(entry) = call.read(from) else { return Ok(false) };
     call.database = to_database;
-    let is_copied = store(call, to, entry, options.replaces)?;
-    call.reply.integer(is_copied)
+    let old = call.peek(to);
+    let is_copied = old.is_none() || options.replaces;
+    if is_copied && entry.tree().is_some() {
+        Collection::of(call, from, entry)?.copy(call, to)?;
+    } else if is_copied {
+        store(call, to, old, entry)?;
+    }
+    call.database = from_database;
+    Ok(is_copied)
+}
+
+/// The second argument of `MOVE` stands for its key in that database.
+pub(crate) fn move_access(args: &[Bytes], position: usize) -> KeyAccess {
+    let mut access = KeyAccess::READ_WRITE;
+    access.position = Some(1);
+    access.database = database(&args[2]).ok().filter(|_| position == 2);
+    access
+}
+
+/// The names of pages contain their database, so a large collection is copied.
+pub(crate) fn move_key(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    let options = CopyOptions { replaces: false, database: Some(database(&args[2])?) };
+    let is_moved = copy_key(call, &args[1], &args[1], options)?;
+    if is_moved {
+        call.overwrite(&args[1], None)?;
+    }
+    call.reply.integer(is_moved)
 }
 
 #[cfg(test)]

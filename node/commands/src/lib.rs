@@ -5,30 +5,47 @@
 //! sender decodes the [`Outcome`], and passes its replies to the client as they are.
 //!
 //! A command is one function in the file of its subject, and one row in `table.rs`. The function
-//! makes all its checks before its first change, so a command that fails changes nothing.
+//! makes all its checks before its first change, so a command that fails changes nothing. For
+//! that, it changes a `collection` as a draft, which it saves last.
 
 mod access;
 mod call;
+mod collection;
+mod combining;
 mod counters;
+mod data;
 mod error;
+mod hashes;
 mod introspection;
 mod keys;
 mod keyspace;
+mod lists;
+mod named;
 mod outcome;
+mod pops;
+mod removal;
 mod reply;
 mod request;
+mod scores;
+mod scripts;
+mod sets;
+mod sort;
+mod sorted_sets;
 mod strings;
 mod table;
+mod trees;
 mod ttl;
 mod wire;
 
 pub use access::KeyUse;
-pub use call::{Limits, is_valid_key};
-pub use error::Exceeded;
-pub use keyspace::{Entry, Keyspace, Stamp};
+pub use call::{Context, Limits, is_valid_key};
+pub use error::Stopped;
+pub use keyspace::{Entry, Keyspace, Missing, Stamp};
 pub use outcome::{MalformedOutcome, Outcome, Replies, Reply};
-pub use request::{MalformedRequest, Request, RequestBuilder};
+pub use request::{MalformedRequest, Request, RequestBuilder, RunReport};
+pub use scripts::Scripts;
 pub use table::{COMMANDS, Command, find};
+pub use trees::root_owner;
 
 #[cfg(test)]
 mod tests;

@@ -157,7 +157,7 @@ mod tests {
 
     #[test]
     fn encoding_is_stable() {
-        let bytes = request("get k").run(&mut MemoryKeyspace::new(), LIMITS).unwrap();
+        let bytes = MemoryKeyspace::new().run(&request("get k"), LIMITS).unwrap();
         assert_eq!(bytes, b"\x01\0\0\0\0\x01\0\0\0\x05\0\0\0$-1\r\n"[..]);
         assert_eq!(Outcome::decode(Bytes::from_static(b"\0")), Ok(Outcome::Aborted));
         for malformed in [Bytes::new(), bytes.slice(..5), bytes.slice(..17), bytes.slice(1..)] {

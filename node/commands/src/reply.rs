@@ -2,13 +2,16 @@
 
 use core::fmt::NumBuffer;
 
-use crate::error::{CommandError, CommandResult, Exceeded};
+use kvasir_core::redis::Score;
+use kvasir_script::format_double;
+
+use crate::error::{CommandError, CommandResult, Stopped};
 
 pub(crate) struct ReplyWriter {
     /// The outcome so far. `outcome.rs` writes what stands between the replies.
     pub buffer: Vec<u8>,
     max_bytes: usize,
-    resp3: bool,
+    pub resp3: bool,
 }
 
 impl ReplyWriter {
@@ -20,7 +23,7 @@ impl ReplyWriter {
     #[inline]
     pub fn reserve(&mut self, bytes: usize) -> CommandResult {
         if self.buffer.len() + bytes > self.max_bytes {
-            return Err(CommandError::Exceeded(Exceeded::Reply));
+            return Err(CommandError::Stopped(Stopped::Reply));
         }
         self.buffer.reserve(bytes);
         Ok(())
@@ -39,7 +42,7 @@ impl ReplyWriter {
         self.write([b"+OK\r\n"])
     }
 
-    pub fn simple(&mut self, text: &'static str) -> CommandResult {
+    pub fn simple(&mut self, text: &str) -> CommandResult {
         self.write([b"+", text.as_bytes(), b"\r\n"])
     }
 
@@ -73,8 +76,54 @@ impl ReplyWriter {
         self.write([b"$", bytes.len().format_into(&mut digits).as_bytes(), b"\r\n", bytes, b"\r\n"])
     }
 
+    pub fn null_array(&mut self) -> CommandResult {
+        self.write([if self.resp3 { b"_\r\n" } else { b"*-1\r\n" }])
+    }
+
+    pub fn bulk_or_null(&mut self, bytes: Option<&[u8]>) -> CommandResult {
+        match bytes {
+            Some(bytes) => self.bulk(bytes),
+            None => self.null(),
+        }
+    }
+
+    pub fn double(&mut self, text: &str) -> CommandResult {
+        match self.resp3 {
+            true => self.write([b",", text.as_bytes(), b"\r\n"]),
+            false => self.bulk(text.as_bytes()),
+        }
+    }
+
+    pub fn score(&mut self, score: Option<Score>) -> CommandResult {
+        match score {
+            Some(score) => self.double(&format_double(score.into())),
+            None => self.null(),
+        }
+    }
+
+    fn start(&mut self, mark: &[u8], length: usize) -> CommandResult {
+        self.write([mark, length.format_into(&mut NumBuffer::new()).as_bytes(), b"\r\n"])
+    }
+
     /// Starts an array. Its elements must follow.
     pub fn array(&mut self, length: usize) -> CommandResult {
-        self.write([b"*", length.format_into(&mut NumBuffer::new()).as_bytes(), b"\r\n"])
+        self.start(b"*", length)
+    }
+
+    pub fn set(&mut self, length: usize) -> CommandResult {
+        self.start(if self.resp3 { b"~" } else { b"*" }, length)
+    }
+
+    pub fn map(&mut self, pairs: usize) -> CommandResult {
+        if self.resp3 { self.start(b"%", pairs) } else { self.array(2 * pairs) }
+    }
+
+    /// Starts a list of names, each alone or with its value. A [`Self::pair`] starts each of those.
+    pub fn names(&mut self, length: usize, with_values: bool) -> CommandResult {
+        self.array(if with_values && !self.resp3 { 2 * length } else { length })
+    }
+
+    pub fn pair(&mut self) -> CommandResult {
+        if self.resp3 { self.array(2) } else { Ok(()) }
     }
 }

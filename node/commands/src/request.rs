@@ -15,8 +15,10 @@ use kvasir_core::ring::DATABASES;
 use smallvec::SmallVec;
 
 use crate::access::KeyUse;
-use crate::call::{Call, Limits, is_valid_key, stamp_of};
-use crate::error::{CommandError, CommandResult, Exceeded};
+use crate::call::{Call, Context, is_valid_key, stamp_of};
+use crate::counters::integer_text;
+use crate::data::BYTES_PER_WORK;
+use crate::error::{CommandError, CommandResult, Stopped};
 use crate::keyspace::{Keyspace, Stamp};
 use crate::outcome;
 use crate::table::{self, Command};
@@ -48,6 +50,7 @@ impl RequestBuilder {
 
     /// Adds a command. `args` begin with its name. If their number is wrong, its reply says so.
     pub fn command(&mut self, database: u8, command: &'static Command, args: &[Bytes]) {
+        self.may_write |= command.may_write_with(args);
         let args = args.get(1..).unwrap_or_default();
         let args_bytes: usize = args.iter().map(|arg| VARINT_MAX_BYTES + arg.len()).sum();
         self.begin_part(command.code, database, VARINT_MAX_BYTES + args_bytes);
@@ -56,7 +59,16 @@ impl RequestBuilder {
             put_bytes(&mut self.buffer, arg);
         }
         self.items += 1;
-        self.may_write |= command.may_write();
+    }
+
+    /// Adds an item that deletes some leaves under a root, if that is dead. Its reply is 1 if it has
+    /// to be repeated, and otherwise 0.
+    pub fn remove_pages(&mut self, root: &Bytes, leaves: u16) {
+        self.command(
+            0,
+            &table::REMOVE_PAGES,
+            &[Bytes::new(), root.clone(), integer_text(leaves.into())],
+        );
     }
 
     /// Adds an item whose reply is the key's stamp.
@@ -125,6 +137,15 @@ pub struct Request {
     /// The arguments of all items. Those of a command begin with its name.
     args: SmallVec<Bytes, 5>,
     conditions: Vec<Condition>,
+}
+
+pub struct RunReport {
+    /// The encoded [`Outcome`](crate::Outcome).
+    pub outcome: Result<Bytes, Stopped>,
+    /// In the units of [`crate::Limits::work_max`].
+    pub work: usize,
+    /// Whether it has written a string or an element, and not only removed some.
+    pub has_added: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -197,10 +218,27 @@ impl Request {
 
     /// Equals [`RequestBuilder::may_write`].
     pub fn may_write(&self) -> bool {
-        self.items.iter().any(|item| item.command.is_some_and(Command::may_write))
+        let args = |item: &Item| &self.args[item.args.clone()];
+        self.items.iter().any(|item| item.command.is_some_and(|one| one.may_write_with(args(item))))
     }
 
-    /// Names every valid key that a run can touch, once for each use.
+    /// Returns the number of its scripts.
+    pub fn scripts(&self) -> usize {
+        self.items.iter().filter(|item| item.command.is_some_and(Command::is_script)).count()
+    }
+
+    /// Returns what its client can do if it exceeds a limit.
+    pub fn remedy(&self) -> String {
+        let mut remedies =
+            Vec::from_iter(self.items.iter().filter_map(|one| Some(one.command?.remedy)));
+        remedies.extend((remedies.len() != 1).then_some(table::FEWER));
+        remedies.sort_unstable();
+        remedies.dedup();
+        remedies.join("; or ")
+    }
+
+    /// Names the valid keys among its arguments, once for each use. Only a script and `SORT` can
+    /// touch others.
     pub fn keys(&self) -> impl Iterator<Item = KeyUse> {
         let stamped = |database, key: &Bytes| KeyUse {
             database,
@@ -217,25 +255,25 @@ impl Request {
         required.chain(watched).chain(of_commands.flatten()).filter(|used| is_valid_key(&used.key))
     }
 
-    /// Runs the items in order, and returns the encoded [`Outcome`](crate::Outcome).
-    pub fn run(&self, keyspace: &mut impl Keyspace, limits: Limits) -> Result<Bytes, Exceeded> {
-        self.run_on(keyspace, limits)
-    }
-
-    fn run_on(&self, keyspace: &mut dyn Keyspace, limits: Limits) -> Result<Bytes, Exceeded> {
+    /// Runs the items in order.
+    pub fn run(&self, keyspace: &mut dyn Keyspace, context: Context) -> RunReport {
         if self.conditions.iter().any(|one| stamp_of(keyspace, one.database, &one.key) != one.stamp)
         {
-            return Ok(outcome::aborted());
+            return RunReport { outcome: Ok(outcome::aborted()), work: 0, has_added: false };
         }
-        let reply = outcome::begin(self.items.len(), limits.reply_max_bytes, self.resp3);
-        let mut call = Call::new(keyspace, limits, reply);
-        for item in &self.items {
-            // Any other error has become the item's reply.
-            if let Err(CommandError::Exceeded(limit)) = self.run_item(item, &mut call) {
-                return Err(limit);
-            }
+        let reply = outcome::begin(self.items.len(), context.limits.reply_max_bytes, self.resp3);
+        let mut call = Call::new(keyspace, context, reply);
+        // Any other error has become its item's reply.
+        let stopped = self.items.iter().find_map(|item| match self.run_item(item, &mut call) {
+            Err(CommandError::Stopped(reason)) => Some(reason),
+            _ => None,
+        });
+        RunReport {
+            work: call.data.work + call.reply.buffer.len() / BYTES_PER_WORK,
+            has_added: call.data.has_added,
+            outcome: stopped
+                .map_or_else(|| Ok(outcome::finish(call.reply, call.hits, call.misses)), Err),
         }
-        Ok(outcome::finish(call.reply, call.hits, call.misses))
     }
 
     fn run_item(&self, item: &Item, call: &mut Call) -> CommandResult {
@@ -259,7 +297,7 @@ fn decode_database(reader: &mut Reader) -> Option<u8> {
 mod tests {
     use super::*;
     use crate::tests::{LIMITS, MemoryKeyspace, add, request, text};
-    use crate::{Outcome, Reply};
+    use crate::{Limits, Outcome, Reply};
 
     fn decoded(builder: RequestBuilder) -> Request {
         Request::decode(builder.finish()).unwrap()
@@ -335,7 +373,7 @@ mod tests {
         let mut keyspace = MemoryKeyspace::new();
         let limits = Limits { reply_max_bytes: 150, ..LIMITS };
         let request = request("set k v*64; mget k k k k; set later v");
-        assert_eq!(request.run(&mut keyspace, limits), Err(Exceeded::Reply));
+        assert_eq!(keyspace.run(&request, limits), Err(Stopped::Reply));
         assert_eq!((keyspace.reads.len(), keyspace.puts.len()), (2, 1));
     }
 
@@ -343,10 +381,10 @@ mod tests {
     fn run_stops_when_it_has_copied_too_much() {
         let limits = Limits { copied_max_bytes: 150, ..LIMITS };
         let run = |lines: &str| {
-            request(&format!("set k v*60; {lines}")).run(&mut MemoryKeyspace::new(), limits).err()
+            MemoryKeyspace::new().run(&request(&format!("set k v*60; {lines}")), limits).err()
         };
-        assert_eq!(run("append k a; append k b; append k c"), Some(Exceeded::Copying));
-        assert_eq!(run("setrange k 0 v; setrange k 0 v; setrange k 0 v"), Some(Exceeded::Copying));
+        assert_eq!(run("append k a; append k b; append k c"), Some(Stopped::Copying));
+        assert_eq!(run("setrange k 0 v; setrange k 0 v; setrange k 0 v"), Some(Stopped::Copying));
         assert_eq!(
             run("append k a; expire k 9; expire k 9; persist k; rename k l; strlen l"),
             None

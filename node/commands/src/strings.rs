@@ -1,6 +1,7 @@
 //! Commands on strings: `GET`, `SET`, their variants, and ranges of bytes.
 
 use bytes::Bytes;
+use kvasir_core::version::RedisType;
 
 use crate::access::KeyAccess;
 use crate::call::{Call, check_key, integer, keyword};
@@ -86,10 +87,7 @@ impl<'a> Options<'a> {
 }
 
 fn reply_value(call: &mut Call, entry: Option<&Entry>) -> CommandResult {
-    match entry {
-        Some(entry) => call.reply.bulk(&entry.value),
-        None => call.reply.null(),
-    }
+    call.reply.bulk_or_null(entry.map(|entry| &entry.value[..]))
 }
 
 /// An absent key counts as an empty string.
@@ -98,18 +96,18 @@ fn value_of(entry: Option<&Entry>) -> &[u8] {
 }
 
 fn without_deadline(value: &Bytes) -> Option<Entry> {
-    Some(Entry { value: value.clone(), deadline_ms: None })
+    Some(Entry::string(value.clone(), None))
 }
 
 pub(crate) fn get(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    let entry = call.read(&args[1]);
+    let entry = call.read_as(&args[1], RedisType::String)?;
     reply_value(call, entry.as_ref())
 }
 
 pub(crate) fn mget(call: &mut Call, args: &[Bytes]) -> CommandResult {
     call.reply.array(args.len() - 1)?;
     args[1..].iter().try_for_each(|key| {
-        let entry = call.read(key);
+        let entry = call.read(key).filter(|entry| entry.kind == RedisType::String);
         reply_value(call, entry.as_ref())
     })
 }
@@ -143,12 +141,13 @@ pub(crate) fn getset(call: &mut Call, args: &[Bytes]) -> CommandResult {
 fn set_with(call: &mut Call, key: &Bytes, value: &Bytes, options: &Options) -> CommandResult {
     let deadline_ms = options.given_deadline(call)?;
     call.check_value(value)?;
-    let mut new = call.entry_until(value, deadline_ms);
+    let mut new = call.entry_until(Entry::string(value.clone(), None), deadline_ms);
     if !options.needs_old() {
         call.overwrite(key, new)?;
         return call.reply.ok();
     }
-    let old = if options.returns_old { call.read(key) } else { call.peek(key) };
+    let old =
+        if options.returns_old { call.read_as(key, RedisType::String)? } else { call.peek(key) };
     let applies = options.must_exist.is_none_or(|must_exist| must_exist == old.is_some());
     if applies {
         if let (Some(Expiry::Keep), Some(old), Some(new)) = (options.expiry, &old, &mut new) {
@@ -164,7 +163,7 @@ fn set_with(call: &mut Call, key: &Bytes, value: &Bytes, options: &Options) -> C
 }
 
 pub(crate) fn getdel(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    let old = call.read(&args[1]);
+    let old = call.read_as(&args[1], RedisType::String)?;
     call.update(&args[1], old.as_ref(), None)?;
     reply_value(call, old.as_ref())
 }
@@ -176,9 +175,9 @@ pub(crate) fn getex_access(args: &[Bytes], _: usize) -> KeyAccess {
 pub(crate) fn getex(call: &mut Call, args: &[Bytes]) -> CommandResult {
     let options = Options::parse(&args[2..], GETEX_WORDS)?;
     // As in Redis, an absent key takes precedence over an invalid time.
-    let Some(old) = call.read(&args[1]) else { return call.reply.null() };
+    let Some(old) = call.read_as(&args[1], RedisType::String)? else { return call.reply.null() };
     if options.expiry.is_some() {
-        let new = call.entry_until(&old.value, options.given_deadline(call)?);
+        let new = call.entry_until(old.clone(), options.given_deadline(call)?);
         call.update(&args[1], Some(&old), new)?;
     }
     call.reply.bulk(&old.value)
@@ -216,7 +215,7 @@ pub(crate) fn msetnx(call: &mut Call, args: &[Bytes]) -> CommandResult {
 }
 
 pub(crate) fn append(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    let old = call.peek(&args[1]);
+    let old = call.peek_as(&args[1], RedisType::String)?;
     let end = value_of(old.as_ref()).len();
     write_range(call, &args[1], old.as_ref(), end, &args[2])
 }
@@ -230,7 +229,7 @@ pub(crate) fn setrange(call: &mut Call, args: &[Bytes]) -> CommandResult {
     let Ok(offset) = usize::try_from(integer(&args[2])?) else {
         return Err(CommandError::new("ERR offset is out of range"));
     };
-    let old = call.peek(&args[1]);
+    let old = call.peek_as(&args[1], RedisType::String)?;
     if args[3].is_empty() {
         return call.reply.count(value_of(old.as_ref()).len());
     }
@@ -248,7 +247,7 @@ fn write_range(
     check_key(key)?;
     call.check_value(bytes)?;
     let end = offset.saturating_add(bytes.len());
-    if end > call.value_max_bytes {
+    if end > call.context.limits.value_max_bytes {
         let text = "ERR string exceeds maximum allowed size (redis.value_max_bytes)";
         return Err(CommandError::new(text));
     }
@@ -265,7 +264,7 @@ fn write_range(
 /// Both offsets are included. Negative ones count from the end of the value.
 pub(crate) fn getrange(call: &mut Call, args: &[Bytes]) -> CommandResult {
     let (first, last) = (integer(&args[2])?, integer(&args[3])?);
-    let entry = call.read(&args[1]);
+    let entry = call.read_as(&args[1], RedisType::String)?;
     let value = value_of(entry.as_ref());
     let length = value.len() as i64;
     let resolve = |offset: i64| if offset < 0 { (length + offset).max(0) } else { offset };
@@ -278,7 +277,7 @@ pub(crate) fn getrange(call: &mut Call, args: &[Bytes]) -> CommandResult {
 }
 
 pub(crate) fn strlen(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    let entry = call.read(&args[1]);
+    let entry = call.read_as(&args[1], RedisType::String)?;
     call.reply.count(value_of(entry.as_ref()).len())
 }
 

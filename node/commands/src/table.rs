@@ -1,13 +1,18 @@
-//! The command table: each command's code, name, arity, keys, access and function.
+//! The command table: each command's code, name, arity, keys, access, remedy and function.
 
 use bytes::Bytes;
 use kvasir_core::access::Rights;
+use kvasir_core::redis::number::parse_integer;
 use smallvec::SmallVec;
 
 use crate::access::{KeyAccess, KeyUse};
 use crate::call::Call;
+use crate::data::OPERATION_WORK;
 use crate::error::{CommandError, CommandResult};
-use crate::{counters, introspection, keys, strings, ttl};
+use crate::{
+    combining, counters, hashes, introspection, keys, lists, pops, removal, scripts, sets, sort,
+    sorted_sets, strings, ttl,
+};
 
 #[derive(Debug)]
 pub struct Command {
@@ -22,6 +27,8 @@ pub struct Command {
     access: KeyAccess,
     /// Replaces `access` for the key at a position, if the arguments decide it.
     exact_access: Option<fn(&[Bytes], usize) -> KeyAccess>,
+    /// What to do if the command exceeds a limit.
+    pub(crate) remedy: &'static str,
     /// Gets as many arguments as the arity allows.
     function: fn(&mut Call, &[Bytes]) -> CommandResult,
 }
@@ -30,25 +37,67 @@ pub struct Command {
 #[derive(Clone, Copy, Debug)]
 struct KeyPositions {
     first: usize,
-    /// `None` if the keys go on to the end.
-    last: Option<usize>,
+    last: LastKey,
     step: usize,
 }
 
-const ONE: KeyPositions = KeyPositions { first: 1, last: Some(1), step: 1 };
-const TWO: KeyPositions = KeyPositions { first: 1, last: Some(2), step: 1 };
-const SECOND: KeyPositions = KeyPositions { first: 2, last: Some(2), step: 1 };
-const ALL: KeyPositions = KeyPositions { first: 1, last: None, step: 1 };
-const PAIRS: KeyPositions = KeyPositions { first: 1, last: None, step: 2 };
+#[derive(Clone, Copy, Debug)]
+enum LastKey {
+    At(usize),
+    /// This many arguments follow it.
+    Before(usize),
+    /// The argument at this position is no key, but the number of those that follow it.
+    CountedAt(usize),
+}
 
-/// Lower codes are for the parts of a request that are not commands.
+const fn keys(first: usize, last: LastKey) -> KeyPositions {
+    KeyPositions { first, last, step: 1 }
+}
+
+const NONE: KeyPositions = keys(1, LastKey::At(0));
+const ONE: KeyPositions = keys(1, LastKey::At(1));
+const TWO: KeyPositions = keys(1, LastKey::At(2));
+const SECOND: KeyPositions = keys(2, LastKey::At(2));
+const ALL: KeyPositions = keys(1, LastKey::Before(0));
+const ALL_BUT_LAST: KeyPositions = keys(1, LastKey::Before(1));
+const PAIRS: KeyPositions = KeyPositions { step: 2, ..ALL };
+const COUNTED: KeyPositions = keys(2, LastKey::CountedAt(1));
+const DECLARED: KeyPositions = keys(3, LastKey::CountedAt(2));
+const STORED: KeyPositions = keys(1, LastKey::CountedAt(2));
+
+pub(crate) const FEWER: &str = "fewer keys, elements or commands at a time";
+const COUNT: &str = "a smaller count";
+const HSCAN: &str = "HSCAN";
+const SSCAN: &str = "SSCAN, with SMISMEMBER or SADD for each part";
+const ZSCAN: &str = "ZSCAN, with ZMSCORE or ZADD for each part";
+const ZRANGE: &str = "ZRANGE in parts, by rank or with LIMIT";
+const ZREM: &str = "ZREMRANGEBYRANK in parts";
+const LRANGE: &str = "LRANGE in parts";
+const LMOVE: &str = "LRANGE in parts to find the element and LSET to mark it, or a sorted set";
+const SCANS: &str = "copying it in parts, with HSCAN, SSCAN, ZSCAN or LRANGE";
+const SORTED: &str = "ZRANGE on a sorted set";
+const SCRIPT: &str = "a script that does a part, such as one step of HSCAN or LRANGE";
+
+/// Lower codes are for the parts of a request that clients cannot name.
 pub(crate) const FIRST_CODE: usize = 8;
+
+/// Takes the name of a root, and a number of leaves.
+pub(crate) static REMOVE_PAGES: Command = Command {
+    code: 2,
+    name: "remove pages",
+    arity: 3,
+    keys: NONE,
+    access: KeyAccess::WRITE,
+    exact_access: None,
+    remedy: FEWER,
+    function: removal::remove_pages,
+};
 
 macro_rules! commands {
     (@optional) => { None };
     (@optional $exact:path) => { Some($exact) };
-    ($($code:literal $name:literal $arity:literal $keys:ident $access:ident $function:path
-        $(, $exact:path)?;)*) => {
+    ($($code:literal $name:literal $arity:literal $keys:ident $access:ident $remedy:ident
+        $function:path $(, $exact:path)?;)*) => {
         /// All commands, in the order of their codes.
         pub static COMMANDS: &[Command] = &[$(Command {
             code: $code,
@@ -57,6 +106,7 @@ macro_rules! commands {
             keys: $keys,
             access: KeyAccess::$access,
             exact_access: commands!(@optional $($exact)?),
+            remedy: $remedy,
             function: $function,
         },)*];
     };
@@ -64,50 +114,156 @@ macro_rules! commands {
 
 // Nodes of different versions must agree on the codes, so add commands only at the end.
 commands! {
-    8 "get" 2 ONE READ strings::get;
-    9 "set" -3 ONE READ_WRITE strings::set, strings::set_access;
-    10 "setnx" 3 ONE READ_WRITE strings::msetnx;
-    11 "setex" 4 ONE OVERWRITE strings::setex;
-    12 "psetex" 4 ONE OVERWRITE strings::psetex;
-    13 "getset" 3 ONE READ_WRITE strings::getset;
-    14 "getdel" 2 ONE READ_WRITE strings::getdel;
-    15 "getex" -2 ONE READ_WRITE strings::getex, strings::getex_access;
-    16 "mget" -2 ALL READ strings::mget;
-    17 "mset" -3 PAIRS OVERWRITE strings::mset;
-    18 "msetnx" -3 PAIRS READ_WRITE strings::msetnx;
-    19 "append" 3 ONE WRITE strings::append;
-    20 "setrange" 4 ONE WRITE strings::setrange, strings::setrange_access;
-    21 "getrange" 4 ONE READ strings::getrange;
-    22 "substr" 4 ONE READ strings::getrange;
-    23 "strlen" 2 ONE READ strings::strlen;
+    8 "get" 2 ONE READ FEWER strings::get;
+    9 "set" -3 ONE READ_WRITE FEWER strings::set, strings::set_access;
+    10 "setnx" 3 ONE READ_WRITE FEWER strings::msetnx;
+    11 "setex" 4 ONE OVERWRITE FEWER strings::setex;
+    12 "psetex" 4 ONE OVERWRITE FEWER strings::psetex;
+    13 "getset" 3 ONE READ_WRITE FEWER strings::getset;
+    14 "getdel" 2 ONE READ_WRITE FEWER strings::getdel;
+    15 "getex" -2 ONE READ_WRITE FEWER strings::getex, strings::getex_access;
+    16 "mget" -2 ALL READ FEWER strings::mget;
+    17 "mset" -3 PAIRS OVERWRITE FEWER strings::mset;
+    18 "msetnx" -3 PAIRS READ_WRITE FEWER strings::msetnx;
+    19 "append" 3 ONE WRITE FEWER strings::append;
+    20 "setrange" 4 ONE WRITE FEWER strings::setrange, strings::setrange_access;
+    21 "getrange" 4 ONE READ FEWER strings::getrange;
+    22 "substr" 4 ONE READ FEWER strings::getrange;
+    23 "strlen" 2 ONE READ FEWER strings::strlen;
 
-    24 "incr" 2 ONE READ_WRITE counters::incr;
-    25 "decr" 2 ONE READ_WRITE counters::decr;
-    26 "incrby" 3 ONE READ_WRITE counters::incrby;
-    27 "decrby" 3 ONE READ_WRITE counters::decrby;
-    28 "incrbyfloat" 3 ONE READ_WRITE counters::incrbyfloat;
+    24 "incr" 2 ONE READ_WRITE FEWER counters::incr;
+    25 "decr" 2 ONE READ_WRITE FEWER counters::decr;
+    26 "incrby" 3 ONE READ_WRITE FEWER counters::incrby;
+    27 "decrby" 3 ONE READ_WRITE FEWER counters::decrby;
+    28 "incrbyfloat" 3 ONE READ_WRITE FEWER counters::incrbyfloat;
 
-    29 "del" -2 ALL WRITE keys::del;
-    30 "unlink" -2 ALL WRITE keys::del;
-    31 "exists" -2 ALL READ keys::exists;
-    32 "touch" -2 ALL READ keys::exists;
-    33 "type" 2 ONE READ keys::type_of;
-    34 "rename" 3 TWO READ_WRITE keys::rename;
-    35 "renamenx" 3 TWO READ_WRITE keys::renamenx;
-    36 "copy" -3 TWO READ_WRITE keys::copy, keys::copy_access;
+    29 "del" -2 ALL WRITE FEWER keys::del;
+    30 "unlink" -2 ALL WRITE FEWER keys::del;
+    31 "exists" -2 ALL READ FEWER keys::exists;
+    32 "touch" -2 ALL READ FEWER keys::exists;
+    33 "type" 2 ONE READ FEWER keys::type_of;
+    34 "rename" 3 TWO READ_WRITE FEWER keys::rename;
+    35 "renamenx" 3 TWO READ_WRITE FEWER keys::renamenx;
+    36 "copy" -3 TWO READ_WRITE SCANS keys::copy, keys::copy_access;
 
-    37 "expire" -3 ONE READ_WRITE ttl::expire;
-    38 "pexpire" -3 ONE READ_WRITE ttl::pexpire;
-    39 "expireat" -3 ONE READ_WRITE ttl::expireat;
-    40 "pexpireat" -3 ONE READ_WRITE ttl::pexpireat;
-    41 "ttl" 2 ONE READ ttl::ttl;
-    42 "pttl" 2 ONE READ ttl::pttl;
-    43 "expiretime" 2 ONE READ ttl::expiretime;
-    44 "pexpiretime" 2 ONE READ ttl::pexpiretime;
-    45 "persist" 2 ONE READ_WRITE ttl::persist;
+    37 "expire" -3 ONE READ_WRITE FEWER ttl::expire;
+    38 "pexpire" -3 ONE READ_WRITE FEWER ttl::pexpire;
+    39 "expireat" -3 ONE READ_WRITE FEWER ttl::expireat;
+    40 "pexpireat" -3 ONE READ_WRITE FEWER ttl::pexpireat;
+    41 "ttl" 2 ONE READ FEWER ttl::ttl;
+    42 "pttl" 2 ONE READ FEWER ttl::pttl;
+    43 "expiretime" 2 ONE READ FEWER ttl::expiretime;
+    44 "pexpiretime" 2 ONE READ FEWER ttl::pexpiretime;
+    45 "persist" 2 ONE READ_WRITE FEWER ttl::persist;
 
-    46 "object" -2 SECOND READ introspection::object;
-    47 "memory" -2 SECOND READ introspection::memory;
+    46 "object" -2 SECOND READ FEWER introspection::object;
+    47 "memory" -2 SECOND READ FEWER introspection::memory;
+
+    48 "hset" -4 ONE WRITE FEWER hashes::hset;
+    49 "hmset" -4 ONE WRITE FEWER hashes::hmset;
+    50 "hsetnx" 4 ONE READ_WRITE FEWER hashes::hsetnx;
+    51 "hget" 3 ONE READ FEWER hashes::hget;
+    52 "hmget" -3 ONE READ FEWER hashes::hmget;
+    53 "hexists" 3 ONE READ FEWER hashes::hexists;
+    54 "hstrlen" 3 ONE READ FEWER hashes::hstrlen;
+    55 "hgetall" 2 ONE READ HSCAN hashes::hgetall;
+    56 "hkeys" 2 ONE READ HSCAN hashes::hkeys;
+    57 "hvals" 2 ONE READ HSCAN hashes::hvals;
+    58 "hlen" 2 ONE READ FEWER hashes::hlen;
+    59 "hdel" -3 ONE WRITE FEWER hashes::hdel;
+    60 "hrandfield" -2 ONE READ HSCAN hashes::hrandfield;
+    61 "hscan" -3 ONE READ COUNT hashes::hscan;
+    62 "hincrby" 4 ONE READ_WRITE FEWER hashes::hincrby;
+    63 "hincrbyfloat" 4 ONE READ_WRITE FEWER hashes::hincrbyfloat;
+
+    64 "sadd" -3 ONE WRITE FEWER sets::sadd;
+    65 "srem" -3 ONE WRITE FEWER sets::srem;
+    66 "scard" 2 ONE READ FEWER sets::scard;
+    67 "sismember" 3 ONE READ FEWER sets::sismember;
+    68 "smismember" -3 ONE READ FEWER sets::smismember;
+    69 "smembers" 2 ONE READ SSCAN sets::smembers;
+    70 "srandmember" -2 ONE READ SSCAN sets::srandmember;
+    71 "sscan" -3 ONE READ COUNT sets::sscan;
+    72 "spop" -2 ONE READ_WRITE COUNT sets::spop;
+    73 "smove" 4 TWO READ_WRITE FEWER sets::smove;
+
+    74 "lpush" -3 ONE WRITE FEWER lists::lpush;
+    75 "rpush" -3 ONE WRITE FEWER lists::rpush;
+    76 "lpushx" -3 ONE READ_WRITE FEWER lists::lpushx;
+    77 "rpushx" -3 ONE READ_WRITE FEWER lists::rpushx;
+    78 "lpop" -2 ONE READ_WRITE COUNT lists::lpop;
+    79 "rpop" -2 ONE READ_WRITE COUNT lists::rpop;
+    80 "lmove" 5 TWO READ_WRITE FEWER lists::lmove;
+    81 "rpoplpush" 3 TWO READ_WRITE FEWER lists::rpoplpush;
+    82 "llen" 2 ONE READ FEWER lists::llen;
+    83 "lrange" 4 ONE READ LRANGE lists::lrange;
+    84 "lindex" 3 ONE READ FEWER lists::lindex;
+    85 "lset" 4 ONE WRITE FEWER lists::lset;
+    86 "linsert" 5 ONE READ_WRITE LMOVE lists::linsert;
+    87 "lrem" 4 ONE READ_WRITE LMOVE lists::lrem;
+    88 "ltrim" 4 ONE WRITE FEWER lists::ltrim;
+    89 "lpos" -3 ONE READ LRANGE lists::lpos;
+
+    90 "zadd" -4 ONE READ_WRITE FEWER sorted_sets::zadd, sorted_sets::zadd_access;
+    91 "zincrby" 4 ONE READ_WRITE FEWER sorted_sets::zincrby;
+    92 "zrem" -3 ONE WRITE FEWER sorted_sets::zrem;
+    93 "zcard" 2 ONE READ FEWER sorted_sets::zcard;
+    94 "zscore" 3 ONE READ FEWER sorted_sets::zscore;
+    95 "zmscore" -3 ONE READ FEWER sorted_sets::zmscore;
+    96 "zrandmember" -2 ONE READ ZSCAN sorted_sets::zrandmember;
+    97 "zscan" -3 ONE READ COUNT sorted_sets::zscan;
+    98 "zrank" -3 ONE READ FEWER sorted_sets::zrank;
+    99 "zrevrank" -3 ONE READ FEWER sorted_sets::zrevrank;
+    100 "zrange" -4 ONE READ ZRANGE sorted_sets::zrange;
+    101 "zrevrange" -4 ONE READ ZRANGE sorted_sets::zrevrange;
+    102 "zrangebyscore" -4 ONE READ ZRANGE sorted_sets::zrangebyscore;
+    103 "zrevrangebyscore" -4 ONE READ ZRANGE sorted_sets::zrevrangebyscore;
+    104 "zrangebylex" -4 ONE READ ZRANGE sorted_sets::zrangebylex;
+    105 "zrevrangebylex" -4 ONE READ ZRANGE sorted_sets::zrevrangebylex;
+    106 "zrangestore" -5 TWO READ_WRITE ZRANGE sorted_sets::zrangestore;
+    107 "zcount" 4 ONE READ FEWER sorted_sets::zcount;
+    108 "zlexcount" 4 ONE READ ZSCAN sorted_sets::zlexcount;
+    109 "zremrangebyrank" 4 ONE READ_WRITE ZREM sorted_sets::zremrangebyrank;
+    110 "zremrangebyscore" 4 ONE READ_WRITE ZREM sorted_sets::zremrangebyscore;
+    111 "zremrangebylex" 4 ONE READ_WRITE ZREM sorted_sets::zremrangebylex;
+    112 "zpopmin" -2 ONE READ_WRITE COUNT sorted_sets::zpopmin;
+    113 "zpopmax" -2 ONE READ_WRITE COUNT sorted_sets::zpopmax;
+
+    114 "lmpop" -4 COUNTED READ_WRITE COUNT pops::lmpop;
+    115 "zmpop" -4 COUNTED READ_WRITE COUNT pops::zmpop;
+    116 "blmpop" -5 DECLARED READ_WRITE COUNT pops::blmpop;
+    117 "bzmpop" -5 DECLARED READ_WRITE COUNT pops::bzmpop;
+    118 "blpop" -3 ALL_BUT_LAST READ_WRITE FEWER pops::blpop;
+    119 "brpop" -3 ALL_BUT_LAST READ_WRITE FEWER pops::brpop;
+    120 "bzpopmin" -3 ALL_BUT_LAST READ_WRITE FEWER pops::bzpopmin;
+    121 "bzpopmax" -3 ALL_BUT_LAST READ_WRITE FEWER pops::bzpopmax;
+
+    122 "sunion" -2 ALL READ SSCAN combining::sunion;
+    123 "sinter" -2 ALL READ SSCAN combining::sinter;
+    124 "sdiff" -2 ALL READ SSCAN combining::sdiff;
+    125 "sunionstore" -3 ALL READ_WRITE SSCAN combining::sunionstore;
+    126 "sinterstore" -3 ALL READ_WRITE SSCAN combining::sinterstore;
+    127 "sdiffstore" -3 ALL READ_WRITE SSCAN combining::sdiffstore;
+    128 "sintercard" -3 COUNTED READ SSCAN combining::sintercard;
+    129 "zunion" -3 COUNTED READ ZSCAN combining::zunion;
+    130 "zinter" -3 COUNTED READ ZSCAN combining::zinter;
+    131 "zdiff" -3 COUNTED READ ZSCAN combining::zdiff;
+    132 "zunionstore" -4 STORED READ_WRITE ZSCAN combining::zunionstore;
+    133 "zinterstore" -4 STORED READ_WRITE ZSCAN combining::zinterstore;
+    134 "zdiffstore" -4 STORED READ_WRITE ZSCAN combining::zdiffstore;
+    135 "zintercard" -3 COUNTED READ ZSCAN combining::zintercard;
+
+    136 "move" 3 TWO READ_WRITE SCANS keys::move_key, keys::move_access;
+    137 "sort" -2 ONE READ_WRITE SORTED sort::sort, sort::sort_access;
+    138 "sort_ro" -2 ONE READ SORTED sort::sort_ro;
+
+    139 "eval" -3 DECLARED READ_WRITE SCRIPT scripts::eval;
+    140 "eval_ro" -3 DECLARED READ SCRIPT scripts::eval;
+    141 "evalsha" -3 DECLARED READ_WRITE SCRIPT scripts::evalsha;
+    142 "evalsha_ro" -3 DECLARED READ SCRIPT scripts::evalsha;
+
+    143 "blmove" 6 TWO READ_WRITE FEWER pops::blmove;
+    144 "brpoplpush" 4 TWO READ_WRITE FEWER pops::brpoplpush;
 }
 
 impl Command {
@@ -121,10 +277,14 @@ impl Command {
         if self.arity < 0 { count >= -self.arity } else { count == self.arity }
     }
 
-    /// Returns the first key's position, the last (-1 for the end) and the step, as in `COMMAND`.
-    pub fn key_positions(&self) -> (i64, i64, i64) {
-        let KeyPositions { first, last, step } = self.keys;
-        (first as i64, last.map_or(-1, |last| last as i64), step as i64)
+    /// Like [`Self::may_write`] for one call. `args` begin with the name.
+    pub(crate) fn may_write_with(&self, args: &[Bytes]) -> bool {
+        let has_writes = || self.accesses(args).any(|(_, access)| access.may_write);
+        self.may_write() && (self.exact_access.is_none() || has_writes())
+    }
+
+    pub fn is_script(&self) -> bool {
+        self.name.starts_with("eval")
     }
 
     /// Returns the rights that a call needs, once for each database. `args` begin with the name.
@@ -163,9 +323,19 @@ impl Command {
     fn accesses<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = (&'a Bytes, KeyAccess)> {
         let KeyPositions { first, last, step } = self.keys;
         let count = if self.accepts_arg_count(args.len()) { args.len() } else { 0 };
-        let end = last.map_or(count, |last| count.min(last + 1));
-        (first..end).step_by(step).map(move |position| {
-            (&args[position], self.exact_access.map_or(self.access, |exact| exact(args, position)))
+        let (end, counter) = match last {
+            LastKey::At(last) => (last + 1, None),
+            LastKey::Before(others) => (count.saturating_sub(others), None),
+            LastKey::CountedAt(at) => {
+                let keys = args.get(at).and_then(|keys| usize::try_from(parse_integer(keys)?).ok());
+                (at + 1 + keys.unwrap_or(0), Some(at))
+            }
+        };
+        let positions =
+            (first..end.min(count)).step_by(step).filter(move |at| Some(*at) != counter);
+        positions.map(move |position| {
+            let access = self.exact_access.map_or(self.access, |exact| exact(args, position));
+            (&args[access.position.unwrap_or(position)], access)
         })
     }
 
@@ -174,6 +344,7 @@ impl Command {
             return Err(CommandError::wrong_arity(self.name));
         }
         call.name = self.name;
+        call.data.charge(OPERATION_WORK)?;
         (self.function)(call, args)
     }
 }
@@ -220,7 +391,10 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
 }
 
 pub(crate) fn by_code(code: usize) -> Option<&'static Command> {
-    COMMANDS.get(code.checked_sub(FIRST_CODE)?)
+    match code.checked_sub(FIRST_CODE) {
+        Some(index) => COMMANDS.get(index),
+        None => (code == REMOVE_PAGES.code).then_some(&REMOVE_PAGES),
+    }
 }
 
 #[cfg(test)]
@@ -246,7 +420,17 @@ mod tests {
         let released = "get set setnx setex psetex getset getdel getex mget mset msetnx append \
             setrange getrange substr strlen incr decr incrby decrby incrbyfloat del unlink exists \
             touch type rename renamenx copy expire pexpire expireat pexpireat ttl pttl expiretime \
-            pexpiretime persist object memory";
+            pexpiretime persist object memory hset hmset hsetnx hget hmget hexists hstrlen \
+            hgetall hkeys hvals hlen hdel hrandfield hscan hincrby hincrbyfloat sadd srem scard \
+            sismember smismember smembers srandmember sscan spop smove lpush rpush lpushx rpushx \
+            lpop rpop lmove rpoplpush llen lrange lindex lset linsert lrem ltrim lpos zadd \
+            zincrby zrem zcard zscore zmscore zrandmember zscan zrank zrevrank zrange zrevrange \
+            zrangebyscore zrevrangebyscore zrangebylex zrevrangebylex zrangestore zcount \
+            zlexcount zremrangebyrank zremrangebyscore zremrangebylex zpopmin zpopmax lmpop \
+            zmpop blmpop bzmpop blpop brpop bzpopmin bzpopmax sunion sinter sdiff sunionstore \
+            sinterstore sdiffstore sintercard zunion zinter zdiff zunionstore zinterstore \
+            zdiffstore zintercard move sort sort_ro eval eval_ro evalsha evalsha_ro \
+            blmove brpoplpush";
         for (code, name) in (8..).zip(released.split(' ')) {
             assert_eq!(by_code(code).unwrap().name, name);
         }
@@ -259,12 +443,15 @@ mod tests {
 
     #[test]
     fn writes_that_reveal_data_need_the_right_to_read() {
-        let reading = "get k,getex k,setrange k 0 '',mget a b,touch k,ttl k,object help";
+        let reading =
+            "get k,getex k,setrange k 0 '',mget a b,touch k,ttl k,object help,sort k,eval_ro s 0";
         let blind = "set k v,set k v ex 1,set k v keepttl,setex k 1 v,mset k v,del k,append k v,\
-            setrange k 0 v";
+            setrange k 0 v,hset k f v,hdel k f,sadd k m,srem k m,zadd k 1 m,zrem k m,lpush k v,\
+            lset k 0 v,ltrim k 0 1";
         let revealing = "set k v get,set k v xx,setnx k v,msetnx k v,getset k v,getdel k,\
             getex k persist,expire k 1,persist k,incr k,incrbyfloat k 1,rename a b,copy a b,\
-            copy a b db 3,set";
+            copy a b db 3,set,spop k,hsetnx k f v,hincrby k f 1,zadd k ch 1 m,zpopmin k,\
+            lpushx k v,lpop k,lrem k 0 v,smove a b m,sunionstore a b,sort k store l,eval s 0";
         let both = Rights::READ | Rights::WRITE;
         for (lines, needed) in [(reading, Rights::READ), (blind, Rights::WRITE), (revealing, both)]
         {
@@ -273,5 +460,6 @@ mod tests {
             }
         }
         assert_eq!(rights("copy a b db 1"), [(3, Rights::READ), (1, both)]);
+        assert_eq!(rights("move a 1"), [(3, both), (1, both)]);
     }
 }

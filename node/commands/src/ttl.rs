@@ -19,7 +19,7 @@ impl TimeFormat {
     pub const PXAT: Self = Self { unit_ms: 1, is_relative: false };
 
     fn origin_ms(self, call: &Call) -> u64 {
-        if self.is_relative { call.now_ms } else { 0 }
+        if self.is_relative { call.context.now_ms } else { 0 }
     }
 
     /// Returns the deadline in Unix milliseconds, or 0 for any time before 1970.
@@ -103,7 +103,7 @@ fn set_deadline(call: &mut Call, args: &[Bytes], format: TimeFormat) -> CommandR
     let deadline_ms = format.deadline(call, integer(&args[2])?)?;
     let old = call.peek(&args[1]).filter(|old| conditions.allow(old.deadline_ms, deadline_ms));
     if let Some(old) = &old {
-        call.update(&args[1], Some(old), call.entry_until(&old.value, Some(deadline_ms)))?;
+        call.update(&args[1], Some(old), call.entry_until(old.clone(), Some(deadline_ms)))?;
     }
     call.reply.integer(old.is_some())
 }
@@ -111,7 +111,7 @@ fn set_deadline(call: &mut Call, args: &[Bytes], format: TimeFormat) -> CommandR
 pub(crate) fn persist(call: &mut Call, args: &[Bytes]) -> CommandResult {
     let old = call.peek(&args[1]).filter(|old| old.deadline_ms.is_some());
     if let Some(old) = &old {
-        call.overwrite(&args[1], call.entry_until(&old.value, None))?;
+        call.update(&args[1], Some(old), call.entry_until(old.clone(), None))?;
     }
     call.reply.integer(old.is_some())
 }

@@ -157,6 +157,10 @@ impl Config {
                 return Err(ConfigError::Invalid { field: name.to_string(), reason });
             }
         }
+        if !(64..=1 << 20).contains(&self.redis.page_bytes.0) {
+            let reason = "must be between 64B and 1MiB".to_string();
+            return Err(ConfigError::Invalid { field: "redis.page_bytes".to_string(), reason });
+        }
         Ok(())
     }
 

@@ -29,6 +29,9 @@ pub struct RedisConfig {
     pub collection_cache_bytes: Option<Size>,
     /// Size above which a collection is large: it is cached, and stored and sent as changes.
     pub large_collection_bytes: Size,
+    /// Size of the pages into which a database of mode `serial` divides its collections, from 64B
+    /// to 1MiB. It applies to each page when that is next written.
+    pub page_bytes: Size,
     /// Maximum total size of the commands that a connection buffers while its client does not read
     /// replies. Beyond it, they and all later ones get an error.
     pub pipeline_max_bytes: Size,
@@ -56,6 +59,7 @@ impl Default for RedisConfig {
             collection_max_bytes: Size(COLLECTION_DEFAULT_MAX_BYTES as u64),
             collection_cache_bytes: None,
             large_collection_bytes: Size(4 << 10),
+            page_bytes: Size(8 << 10),
             pipeline_max_bytes: Size(64 << 20),
             subscriber_max_bytes: Size(32 << 20),
             serial_by_default: false,

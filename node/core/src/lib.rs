@@ -15,6 +15,7 @@
 //! - [`list`] and [`usage`] for listing and counting the keys of a bucket.
 //! - [`merkle`] for anti-entropy.
 //! - [`reclaim`] for when a tombstone may be erased.
+//! - [`glob`] for the patterns of Redis commands.
 //! - [`flow`] for flow control.
 //! - [`access`] for access control.
 
@@ -25,6 +26,7 @@ pub mod collection;
 pub mod consensus;
 pub mod date;
 pub mod flow;
+pub mod glob;
 pub mod gossip;
 pub mod hinted_handoff;
 pub mod id;

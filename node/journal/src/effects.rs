@@ -33,6 +33,14 @@ pub enum Effect<'a> {
     },
     /// Requests below this number may have run, although they have no receipt.
     Floor(u64),
+    /// Like a change, but the record's value holds the edits that lead from an earlier version.
+    Splice {
+        database: u8,
+        #[serde(serialize_with = "as_bytes")]
+        key: &'a [u8],
+        #[serde(serialize_with = "as_bytes")]
+        record: &'a [u8],
+    },
 }
 
 /// Serde would otherwise visit each byte.

@@ -40,6 +40,16 @@ pub enum Bug {
     KeepCache,
     /// A new leader continues the versions of its journal, whatever the epoch and the time.
     LowVersions,
+    /// A splice lets the earlier ones of its record leave the journal.
+    TrimSplices,
+    /// A run counts although it has met something unloaded.
+    CountIncomplete,
+    /// What was loaded for a request may be evicted before that ends.
+    EvictWanted,
+    /// A request that has to wait again and again does not hold its keys.
+    NoHolding,
+    /// Scripts load only what their own last run has lacked.
+    NoRehearsal,
 }
 
 thread_local! {

@@ -79,8 +79,7 @@ impl Tree {
             let count = part.iter().map(|entry| entry.count(whole.height)).sum();
             replacement.extend(encode_entry(key, &self.child(number, count)));
         }
-        self.draft.splice(&mut node, kept.end..whole.bytes(), b"");
-        self.draft.splice(&mut node, 0..kept.start, b"");
+        self.draft.splice_all(&mut node, &[(0..kept.start, b""), (kept.end..whole.bytes(), b"")]);
         replacement
     }
 
@@ -154,7 +153,8 @@ fn span(part: &[Entry<'_>]) -> Range<usize> {
     part[0].at.start..part[part.len() - 1].at.end
 }
 
-/// Cuts entries into parts of at most `max_bytes`, unless a half would have fewer than `least`.
+/// Cuts entries into parts of at most `max_bytes`, unless one would have fewer than `least`. After
+/// additions at an end, all but the part at that end are full.
 fn cut<'a>(
     all: &'a [Entry<'a>],
     (least, max_bytes): (usize, usize),
@@ -165,14 +165,30 @@ fn cut<'a>(
     if whole.len() <= max_bytes || all.len() < 2 * least {
         return parts.push(all);
     }
-    let is_left = |entry: &Entry<'_>| entry.at.start + entry.at.end < whole.start + whole.end;
-    let (left, right) = all.split_at(match end {
-        Some(End::First) => 1,
-        Some(End::Last) => all.len() - 1,
-        None => all.partition_point(is_left).clamp(least, all.len() - least),
-    });
-    cut(left, (least, max_bytes), None, parts);
-    cut(right, (least, max_bytes), None, parts);
+    let fits = |part: &[Entry<'_>]| part.len() <= least || span(part).len() <= max_bytes;
+    let mut rest = all;
+    match end {
+        Some(End::Last) => {
+            while let Some(count) =
+                (1..=rest.len()).take_while(|count| fits(&rest[..*count])).last()
+            {
+                parts.extend(rest.split_off(..count));
+            }
+        }
+        Some(End::First) => {
+            while let Some(at) = (0..rest.len()).rev().take_while(|at| fits(&rest[*at..])).last() {
+                parts.extend(rest.split_off(at..));
+            }
+            parts.reverse();
+        }
+        None => {
+            let is_left = |one: &Entry<'_>| one.at.start + one.at.end < whole.start + whole.end;
+            let (left, right) =
+                all.split_at(all.partition_point(is_left).clamp(least, all.len() - least));
+            cut(left, (least, max_bytes), None, parts);
+            cut(right, (least, max_bytes), None, parts);
+        }
+    }
 }
 
 /// Returns the shortest start of `above` that is above `below`, or nothing if both are empty.

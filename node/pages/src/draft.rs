@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use bytes::{Buf, Bytes};
 
-use crate::node::Node;
+use crate::node::{Entry, Node};
 use crate::root::{self, LENGTH_BYTES, NEXT_NUMBER};
 use crate::source::{PageRef, Pages, Unloaded};
 use crate::splice::Splice;
@@ -62,6 +62,23 @@ impl Draft {
         Ok(Node::of_page(page.number, bytes))
     }
 
+    /// Like [`Self::node`], and reads ahead if the child is an unloaded leaf.
+    pub fn child(
+        &self,
+        pages: &mut impl Pages,
+        (parent, entry): (&Node, &Entry<'_>),
+    ) -> Result<Node, Unloaded> {
+        let child = self.node(pages, entry.child().page);
+        if child.is_err() && parent.height == 1 {
+            let (count, all) = (pages.read_ahead(), Vec::from_iter(parent.entries()));
+            let at = all.partition_point(|other| other.at.start < entry.at.start);
+            for other in &all[at.saturating_sub(count)..all.len().min(at + count + 1)] {
+                _ = self.node(pages, other.child().page);
+            }
+        }
+        child
+    }
+
     /// Stores a page whole.
     pub fn put(&mut self, number: u64, page: Bytes) {
         self.changes.insert(number, PageChange::Put { page, splice: None });
@@ -90,18 +107,33 @@ impl Draft {
         };
     }
 
-    /// Replaces a range of a page, which must be current, and returns the result.
-    fn edit(&mut self, number: u64, old: &Bytes, range: Range<usize>, with: &[u8]) -> Bytes {
-        if old[range.clone()] == *with {
+    /// Replaces ascending ranges of a page, which must be current, and returns the result.
+    fn edit<'a>(
+        &mut self,
+        (number, old): (u64, &Bytes),
+        edits: impl DoubleEndedIterator<Item = (Range<usize>, &'a [u8])> + Clone,
+    ) -> Bytes {
+        let edits = edits.filter(|(range, with)| old[range.clone()] != **with);
+        let Some(added) = edits.clone().map(|(_, with)| with.len()).reduce(|a, b| a + b) else {
             return old.clone();
+        };
+        let removed: usize = edits.clone().map(|(range, _)| range.len()).sum();
+        let (mut page, mut done) = (Vec::with_capacity(old.len() + added - removed), 0);
+        for (range, with) in edits.clone() {
+            page.extend_from_slice(&old[done..range.start]);
+            page.extend_from_slice(with);
+            done = range.end;
         }
-        let page = Bytes::from([&old[..range.start], with, &old[range.end..]].concat());
+        page.extend_from_slice(&old[done..]);
+        let page = Bytes::from(page);
         let mut splice = match self.changes.remove(&number) {
             Some(PageChange::Put { splice, .. }) => splice,
             _ => Some(Splice::default()),
         };
-        splice.iter_mut().for_each(|splice| splice.push(range.clone(), with));
-        splice.take_if(|splice| splice.bytes() >= page.len());
+        splice.take_if(|splice| splice.bytes() + added >= page.len());
+        if let Some(splice) = &mut splice {
+            edits.rev().for_each(|(range, with)| splice.push(range, with));
+        }
         self.changes.insert(number, PageChange::Put { page: page.clone(), splice });
         if number == self.root.0 {
             self.root.1 = page.clone();
@@ -111,25 +143,32 @@ impl Draft {
 
     pub fn edit_root(&mut self, range: Range<usize>, with: &[u8]) {
         let (number, root) = self.root.clone();
-        self.edit(number, &root, range, with);
+        self.edit((number, &root), [(range, with)].into_iter());
     }
 
     /// Replaces a range of a node's body.
     pub fn splice(&mut self, node: &mut Node, range: Range<usize>, with: &[u8]) {
+        self.splice_all(node, &[(range, with)]);
+    }
+
+    /// Replaces ascending ranges of a node's body.
+    pub fn splice_all(&mut self, node: &mut Node, edits: &[(Range<usize>, &[u8])]) {
         let start = node.span.start;
-        node.span.end = node.span.end + with.len() - range.len();
-        node.page =
-            self.edit(node.number, &node.page, start + range.start..start + range.end, with);
-        if node.number == self.root.0 {
-            let length = root::encode_length(node.bytes());
-            node.page = self.edit(node.number, &node.page, start - LENGTH_BYTES..start, &length);
+        for (range, with) in edits {
+            node.span.end = node.span.end + with.len() - range.len();
         }
+        let length = root::encode_length(node.bytes());
+        let of_top =
+            (node.number == self.root.0).then(|| (start - LENGTH_BYTES..start, &length[..]));
+        let edits = edits.iter().map(|(at, with)| (start + at.start..start + at.end, *with));
+        node.page = self.edit((node.number, &node.page), of_top.into_iter().chain(edits));
     }
 
     pub fn replace_top(&mut self, top: &mut Node, height: u8, body: &[u8]) {
         self.splice(top, 0..top.bytes(), body);
         let at = top.span.start - LENGTH_BYTES - 1;
-        (top.height, top.page) = (height, self.edit(top.number, &top.page, at..at + 1, &[height]));
+        top.page = self.edit((top.number, &top.page), [(at..at + 1, &[height][..])].into_iter());
+        top.height = height;
     }
 
     pub fn finish(mut self) -> BTreeMap<u64, PageChange> {

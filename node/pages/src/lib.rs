@@ -19,11 +19,11 @@ mod tree;
 mod write;
 
 pub use draft::PageChange;
-pub use read::Direction;
+pub use read::{Direction, Element};
 pub use root::{is_valid_page, owner};
 pub use source::{PageRef, Pages, Unloaded, Version};
 pub use splice::Splice;
-pub use tree::{PAGE_BYTES, ROOT, Tree};
+pub use tree::{ROOT, Tree};
 
 #[cfg(test)]
 mod tests;

@@ -45,30 +45,61 @@ impl Entry<'_> {
     }
 
     /// Returns the number of elements that it stands for in a node of this height.
+    #[inline(always)]
     pub fn count(&self, height: u8) -> u64 {
-        if height == 0 { 1 } else { self.child().count }
+        if height == 0 { 1 } else { (&self.value[8..16]).get_u64_le() }
+    }
+}
+
+/// Appends an entry.
+pub(crate) fn put_entry(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
+    out.reserve(key.len() + value.len() + 8);
+    for bytes in [key, value] {
+        let with_length = postcard::serialize_with_flavor(&bytes.len(), std::mem::take(out));
+        *out = with_length.expect("a vector takes any number");
+        out.extend_from_slice(bytes);
     }
 }
 
 pub(crate) fn encode_entry(key: &[u8], value: &[u8]) -> Vec<u8> {
-    let empty = Vec::with_capacity(key.len() + value.len() + 8);
-    [key, value].into_iter().fold(empty, |encoded, bytes| {
-        let with_length = postcard::serialize_with_flavor(&bytes.len(), encoded);
-        let mut encoded = with_length.expect("a vector takes any number");
-        encoded.extend_from_slice(bytes);
-        encoded
-    })
+    let mut encoded = Vec::new();
+    put_entry(&mut encoded, key, value);
+    encoded
+}
+
+/// Splits off a key or a value. Every descent passes over hundreds, and most are short.
+#[inline(always)]
+fn take_part(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+    match bytes.split_first()? {
+        (length @ ..0x80, rest) => rest.split_at_checked(usize::from(*length)),
+        _ => postcard::take_from_bytes(bytes).ok(),
+    }
 }
 
 /// Ends early if the bytes are invalid.
+#[inline(always)]
 pub(crate) fn entries(body: &[u8]) -> impl Iterator<Item = Entry<'_>> + Clone {
     let mut rest = body;
-    std::iter::from_fn(move || {
-        let start = body.len() - rest.len();
-        let (key, value);
-        ((key, value), rest) = postcard::take_from_bytes(rest).ok()?;
-        Some(Entry { at: start..body.len() - rest.len(), key, value })
-    })
+    std::iter::from_fn(
+        #[inline(always)]
+        move || {
+            let (start, (key, after)) = (body.len() - rest.len(), take_part(rest)?);
+            let value;
+            (value, rest) = take_part(after)?;
+            Some(Entry { at: start..body.len() - rest.len(), key, value })
+        },
+    )
+}
+
+/// Compares two keys. Their first bytes mostly decide, which saves a call.
+#[inline(always)]
+pub(crate) fn is_below(key: &[u8], other: &[u8]) -> bool {
+    match (key.first_chunk(), other.first_chunk()) {
+        (Some(start), Some(other)) if start != other => {
+            u32::from_be_bytes(*start) < u32::from_be_bytes(*other)
+        }
+        _ => key < other,
+    }
 }
 
 /// What a descent looks for, relative to the node that it has reached.
@@ -78,13 +109,15 @@ pub(crate) enum Target<'a> {
     Rank(u64),
     /// The place before this rank.
     Gap(u64),
+    /// The place after the last element.
+    End,
 }
 
 impl Target<'_> {
     /// Returns the target within a child that has this many elements before it.
     pub fn after(self, before: u64) -> Self {
         match self {
-            Self::Key(_) => self,
+            Self::Key(_) | Self::End => self,
             Self::Rank(rank) => Self::Rank(rank - before),
             Self::Gap(rank) => Self::Gap(rank - before),
         }
@@ -97,6 +130,14 @@ pub(crate) struct Slot {
     pub at: Range<usize>,
     pub rank: u64,
     pub value: Option<Bytes>,
+}
+
+/// The way from a branch towards a target.
+pub(crate) struct Step<'a> {
+    pub entry: Entry<'a>,
+    /// The elements below the earlier entries.
+    pub before: u64,
+    pub next_key: Option<&'a [u8]>,
 }
 
 /// All of a page but its first byte, or one index's part of a root.
@@ -130,26 +171,32 @@ impl Node {
         self.entries().map(|entry| entry.count(self.height)).sum()
     }
 
-    /// Returns the branch's entry that leads to the target, and the number of elements before it.
-    pub fn step(&self, target: Target<'_>) -> (Entry<'_>, u64) {
+    /// Finds the branch's entry that leads to the target.
+    pub fn step(&self, target: Target<'_>) -> Step<'_> {
         let mut rest = self.entries();
-        let (mut found, mut before) = (rest.next().expect("a branch has a child"), 0);
+        let (mut entry, mut before) = (rest.next().expect("a branch has a child"), 0);
         for next in rest {
-            let before_next = before + found.child().count;
-            match target {
-                Target::Key(key) if key < next.key => break,
-                Target::Rank(rank) | Target::Gap(rank) if rank < before_next => break,
-                _ => (found, before) = (next, before_next),
+            let before_next = before + entry.count(1);
+            let is_found = match target {
+                Target::Key(key) => is_below(key, next.key),
+                Target::Rank(rank) | Target::Gap(rank) => rank < before_next,
+                Target::End => false,
+            };
+            if is_found {
+                return Step { entry, before, next_key: Some(next.key) };
             }
+            (entry, before) = (next, before_next);
         }
-        (found, before)
+        Step { entry, before, next_key: None }
     }
 
     pub fn slot(&self, target: Target<'_>) -> Slot {
         let mut rank = 0;
-        for Entry { at, key, value } in self.entries() {
+        for Entry { at, key, value } in
+            self.entries().take_while(|_| !matches!(target, Target::End))
+        {
             let is_match = match target {
-                Target::Key(wanted) if key >= wanted => key == wanted,
+                Target::Key(wanted) if !is_below(key, wanted) => key == wanted,
                 Target::Rank(wanted) if rank == wanted => true,
                 Target::Gap(wanted) if rank == wanted => false,
                 _ => {

@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 
-use crate::node::{Entry, Node, Slot, Target};
+use crate::node::{Entry, Node, Slot, Step, Target};
 use crate::source::{Pages, Unloaded};
 use crate::tree::Tree;
 
@@ -14,7 +14,26 @@ pub enum Direction {
     Backward,
 }
 
+/// An element while it is visited.
+#[derive(Clone, Copy)]
+pub struct Element<'a> {
+    pub key: &'a [u8],
+    pub value: &'a [u8],
+    page: &'a Bytes,
+}
+
+impl Element<'_> {
+    /// Returns its key or value, or a part of one, without copying that.
+    pub fn share(&self, part: &[u8]) -> Bytes {
+        self.page.slice_ref(part)
+    }
+}
+
 impl Tree {
+    pub fn is_empty(&self) -> bool {
+        self.draft.tops().all(|top| top.bytes() == 0)
+    }
+
     /// Returns the number of elements in an index. It needs no page.
     pub fn len(&self, index: usize) -> u64 {
         self.draft.top(index).count()
@@ -43,23 +62,42 @@ impl Tree {
     ) -> Result<Slot, Unloaded> {
         let (mut node, mut skipped) = (self.draft.top(index), 0);
         while node.height > 0 {
-            let (entry, before) = node.step(target.after(skipped));
-            (node, skipped) = (self.draft.node(pages, entry.child().page)?, skipped + before);
+            let Step { entry, before, .. } = node.step(target.after(skipped));
+            (node, skipped) = (self.draft.child(pages, (&node, &entry))?, skipped + before);
         }
         let slot = node.slot(target.after(skipped));
         Ok(Slot { rank: skipped + slot.rank, ..slot })
     }
 
-    /// Visits the key and the value of the elements with these ranks. It goes on after an unloaded
-    /// page, so that one round of loads gets a whole level.
+    /// Visits the elements with these ranks. It goes on after an unloaded page, so that one round of
+    /// loads gets a whole level.
     pub fn read(
         &self,
         pages: &mut impl Pages,
         index: usize,
         (ranks, direction): (Range<u64>, Direction),
-        mut visit: impl FnMut(&[u8], &[u8]),
+        mut visit: impl FnMut(Element<'_>),
     ) -> Result<(), Unloaded> {
         self.read_below(pages, &self.draft.top(index), (ranks, direction), &mut visit)
+    }
+
+    /// Returns the ranks of the leaf that holds this one.
+    pub fn leaf_ranks(
+        &self,
+        pages: &mut impl Pages,
+        index: usize,
+        rank: u64,
+    ) -> Result<Range<u64>, Unloaded> {
+        let (mut node, mut skipped) = (self.draft.top(index), 0);
+        while node.height > 0 {
+            let Step { entry, before, .. } = node.step(Target::Rank(rank - skipped));
+            skipped += before;
+            if node.height == 1 {
+                return Ok(skipped..skipped + entry.child().count);
+            }
+            node = self.draft.node(pages, entry.child().page)?;
+        }
+        Ok(0..node.count())
     }
 
     fn read_below(
@@ -67,22 +105,24 @@ impl Tree {
         pages: &mut impl Pages,
         node: &Node,
         (ranks, direction): (Range<u64>, Direction),
-        visit: &mut impl FnMut(&[u8], &[u8]),
+        visit: &mut impl FnMut(Element<'_>),
     ) -> Result<(), Unloaded> {
-        let mut parts = Vec::from_iter(overlapping(node, ranks));
-        if direction == Direction::Backward {
-            parts.reverse();
-        }
-        let mut result = Ok(());
-        for (entry, ranks) in parts {
+        let (parts, mut result) = (overlapping(node, ranks), Ok(()));
+        let read_part = |(entry, ranks): (Entry<'_>, Range<u64>)| {
             if node.height == 0 {
-                visit(entry.key, entry.value);
-                continue;
+                return visit(Element { key: entry.key, value: entry.value, page: &node.page });
             }
-            let child = self.draft.node(pages, entry.child().page);
+            let child = match result {
+                Ok(()) => self.draft.child(pages, (node, &entry)),
+                Err(Unloaded) => self.draft.node(pages, entry.child().page),
+            };
             let read =
                 child.and_then(|one| self.read_below(pages, &one, (ranks, direction), visit));
             result = result.and(read);
+        };
+        match direction {
+            Direction::Forward => parts.for_each(read_part),
+            Direction::Backward => Vec::from_iter(parts).into_iter().rev().for_each(read_part),
         }
         result
     }

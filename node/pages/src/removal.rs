@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::balance::Changed;
-use crate::node::{CHILD_BYTES, Entry, Node, Target};
+use crate::node::{CHILD_BYTES, Entry, Node, Step, Target};
 use crate::read::overlapping;
 use crate::source::{Pages, Unloaded};
 use crate::tree::Tree;
@@ -48,7 +48,7 @@ impl Tree {
         self.draft.splice(node, covered.unwrap_or_default(), b"");
         // At most two children are left. The first may be merged with the second meanwhile.
         while !ranks.is_empty() {
-            let (entry, before) = node.step(Target::Rank(ranks.end - 1));
+            let Step { entry, before, .. } = node.step(Target::Rank(ranks.end - 1));
             let own = ranks.start.saturating_sub(before)..ranks.end - before;
             let child = self.draft.node(pages, entry.child().page);
             let (at, mut child) = (entry.at, child.expect("both ends of the range are loaded"));

@@ -17,6 +17,9 @@ pub trait Pages {
     /// Returns a [valid](crate::is_valid_page) page in exactly this version. Otherwise notes that it
     /// has to be loaded. An answer must not change during a request.
     fn get(&mut self, page: PageRef) -> Option<Bytes>;
+
+    /// Is called when a leaf is unloaded. Returns how many on each side of it to ask for as well.
+    fn read_ahead(&mut self) -> usize;
 }
 
 /// An operation lacked a page, and has changed nothing.

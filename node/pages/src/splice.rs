@@ -2,48 +2,54 @@
 
 use std::ops::Range;
 
-use bytes::Bytes;
-use serde::{Deserialize, Serialize};
-
-/// What an edit takes in the journal, apart from its bytes.
-const EDIT_BYTES: usize = 4;
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Edit {
-    at: usize,
-    removed: usize,
-    inserted: Bytes,
-}
+use serde::Deserialize;
 
 /// Each edit applies to the result of the one before.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Splice {
-    edits: Vec<Edit>,
+    /// The edits in postcard's encoding, one after the other.
+    encoded: Vec<u8>,
+}
+
+#[derive(Deserialize)]
+struct Edit<'a> {
+    at: usize,
+    removed: usize,
+    inserted: &'a [u8],
 }
 
 impl Splice {
     pub(crate) fn push(&mut self, range: Range<usize>, inserted: &[u8]) {
-        let (at, inserted) = (range.start, Bytes::copy_from_slice(inserted));
-        match self.edits.last_mut() {
-            Some(last) if (last.at, last.inserted.len()) == (at, range.len()) => {
-                last.inserted = inserted;
-            }
-            _ => self.edits.push(Edit { at, removed: range.len(), inserted }),
-        }
+        let mut encoded = std::mem::take(&mut self.encoded);
+        encoded.reserve(inserted.len() + 16);
+        // Serde would visit each inserted byte.
+        let head = (range.start, range.len(), inserted.len());
+        self.encoded = postcard::serialize_with_flavor(&head, encoded).expect("a vector takes it");
+        self.encoded.extend_from_slice(inserted);
     }
 
-    /// Returns about its encoded size.
+    /// Adds the edits that follow these.
+    pub fn append(&mut self, later: &Self) {
+        self.encoded.extend_from_slice(&later.encoded);
+    }
+
+    pub fn encoded(&self) -> &[u8] {
+        &self.encoded
+    }
+
     pub fn bytes(&self) -> usize {
-        self.edits.iter().map(|edit| EDIT_BYTES + edit.inserted.len()).sum()
+        self.encoded.len()
     }
 
-    /// Returns the new page, or `None` if an edit lies outside the old one.
-    pub fn apply(&self, base: &[u8]) -> Option<Bytes> {
-        let mut page = base.to_vec();
-        for Edit { at, removed, inserted } in &self.edits {
-            let end = at.checked_add(*removed).filter(|end| *end <= page.len())?;
-            page.splice(*at..end, inserted.iter().copied());
+    /// Applies an [encoded](Self::encoded) splice. Fails halfway if that does not fit the page.
+    pub fn apply(mut encoded: &[u8], page: &mut Vec<u8>) -> Option<()> {
+        while !encoded.is_empty() {
+            let edit;
+            (edit, encoded) = postcard::take_from_bytes(encoded).ok()?;
+            let Edit { at, removed, inserted } = edit;
+            let end = at.checked_add(removed).filter(|end| *end <= page.len())?;
+            page.splice(at..end, inserted.iter().copied());
         }
-        Some(page.into())
+        Some(())
     }
 }

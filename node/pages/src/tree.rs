@@ -8,8 +8,6 @@ use crate::draft::{Draft, FIRST_NUMBER, PageChange};
 use crate::root::{self, LENGTH_BYTES};
 use crate::source::Version;
 
-/// The usual size of a page's entries. Pages do not record it, so it may differ between requests.
-pub const PAGE_BYTES: usize = 8 << 10;
 /// The number of a tree's own root. Any other root holds only what was removed.
 pub const ROOT: u64 = 0;
 
@@ -21,6 +19,7 @@ pub struct Tree {
     pub(crate) draft: Draft,
     /// That of the request.
     pub(crate) version: Version,
+    /// The usual size of a page. Pages do not record it, so it may differ between requests.
     pub(crate) page_bytes: usize,
     /// The entries of the removed branches, by the height of their former parents.
     pub(crate) removed: BTreeMap<u8, Vec<u8>>,

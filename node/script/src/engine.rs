@@ -1,11 +1,11 @@
 //! The per-thread Lua state, its cache of compiled scripts, and the execution of a script.
 
 use std::cell::Cell;
-use std::collections::HashMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use foldhash::HashMap;
 use mlua::chunk::ChunkMode;
 use mlua::{Function, Lua, LuaString, MultiValue, Table, Value, VmState};
 
@@ -48,6 +48,16 @@ impl Engine {
     pub fn charge_work(&self, units: u64) {
         // The meter remembers the abort.
         let _ = self.meter.charge_work(units);
+    }
+
+    /// Sets the steps that each further run may take.
+    pub fn limit_steps(&self, steps: u64) {
+        self.meter.limit_steps(steps);
+    }
+
+    /// Returns the time that the current or last run has taken, as a number of steps.
+    pub fn spent(&self) -> u64 {
+        self.meter.spent()
     }
 
     /// Compiles `source` without running it. Fails with the Redis error line.
@@ -127,7 +137,7 @@ impl LuaVm {
         let interrupt_meter = meter.clone();
         lua.set_interrupt(move |_| interrupt_meter.charge(1).map(|()| VmState::Continue));
         let live_bytes = lua.used_memory();
-        let scripts = HashMap::new();
+        let scripts = HashMap::default();
         Ok(LuaVm { lua, meter, globals, runner, scripts, cached_bytes: 0, live_bytes })
     }
 

@@ -599,6 +599,9 @@ local function run(script, call, seed)
   local ok, result = screen(xpcall(script, locate))
   if ok then
     return result
+  elseif result == "error in error handling" then
+    -- `locate` can fail only for lack of memory or stack.
+    native.out_of_memory()
   end
   return describe(result), line
 end

@@ -15,6 +15,8 @@ const BYTES_PER_STEP: usize = 256;
 /// machine. Costs derive from operands and results, not from allocations, which depend on the
 /// garbage of earlier runs.
 const WORK_MAX: u64 = 400_000_000;
+/// The work that takes as long as a step.
+const WORK_PER_STEP: u64 = 800;
 /// Forty times as long as [`WORK_MAX`] takes on a fast machine.
 const CPU_TIME_MAX: Duration = Duration::from_secs(2);
 /// The bytes of JSON that a run may decode and encode. JSON has its own budget, so that users can
@@ -92,6 +94,8 @@ impl From<&str> for Failure {
 /// The remaining budget of the current run.
 #[derive(Default)]
 pub(crate) struct Meter {
+    /// Replaces [`STEPS_MAX`].
+    steps_max: Cell<Option<u64>>,
     steps_left: Cell<u64>,
     work_left: Cell<u64>,
     /// The part of [`JSON_BYTES`] used so far.
@@ -109,8 +113,22 @@ impl Meter {
         Self { cpu_clock: Some(Box::new(clock)), ..Self::default() }
     }
 
+    pub(crate) fn limit_steps(&self, steps: u64) {
+        self.steps_max.set(Some(steps));
+        self.start(0);
+    }
+
+    fn steps_max(&self) -> u64 {
+        self.steps_max.get().unwrap_or(STEPS_MAX)
+    }
+
+    pub(crate) fn spent(&self) -> u64 {
+        let work = WORK_MAX - self.work_left.get();
+        self.steps_max().saturating_sub(self.steps_left.get()) + work / WORK_PER_STEP
+    }
+
     pub(crate) fn start(&self, input_bytes: usize) {
-        self.steps_left.set(STEPS_MAX);
+        self.steps_left.set(self.steps_max());
         self.work_left.set(WORK_MAX);
         self.json_bytes.set(0);
         self.message_max_bytes.set(MEMORY_BYTES + input_bytes);

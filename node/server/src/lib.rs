@@ -8,7 +8,6 @@ pub mod coordinator;
 pub mod diagnosis;
 pub mod edge;
 pub mod faults;
-mod glob;
 mod migrate;
 pub mod peer;
 pub mod peer_service;

@@ -1,15 +1,36 @@
 //! What a member needs to know from its node, and what it has that node do.
 
 use bytes::Bytes;
+use kvasir_commands::Scripts;
 use kvasir_core::id::NodeId;
+use kvasir_core::version::Version;
 use kvasir_journal::Write;
 
 use crate::message::{Message, Refusal};
 
+/// Takes the place of a page's database, which is the second byte of its name.
+const PAGES: u8 = u8::MAX;
+
+/// Names a key's record, or a page.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Key {
     pub database: u8,
     pub name: Bytes,
+}
+
+impl Key {
+    pub fn page(name: Bytes) -> Self {
+        Self { database: PAGES, name }
+    }
+
+    pub fn is_page(&self) -> bool {
+        self.database == PAGES
+    }
+
+    /// Returns the database whose clears remove the record.
+    pub(crate) fn cleared_with(&self) -> u8 {
+        if self.is_page() { self.name[1] } else { self.database }
+    }
 }
 
 /// The node, under the cluster document of the member's current [`crate::JournalRouting`].
@@ -27,6 +48,11 @@ pub trait Host {
 
     fn incarnation(&self, database: u8) -> u64;
 
+    /// See [`kvasir_commands::Context::name_seed`].
+    fn name_seed(&self) -> u64;
+
+    fn scripts(&self) -> &Scripts;
+
     /// Fails if the key's owners would not store a change. A value needs `room_bytes` on their
     /// disks and on the journal's, while a tombstone needs none.
     fn check_store(&self, key: &Key, room_bytes: u64) -> Result<(), Refusal>;
@@ -36,12 +62,15 @@ pub trait Host {
 pub struct Limits {
     pub cache_bytes: usize,
     pub value_max_bytes: usize,
+    pub page_bytes: usize,
 }
 
 /// Asks for the highest version of a key among a majority of its owners.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Load {
     pub key: Key,
+    /// Known for a page. One owner that has this version is then enough.
+    pub version: Option<Version>,
     /// No other load of this process has the same.
     pub id: (u64, u64),
 }
@@ -70,6 +99,8 @@ pub struct Ticket {
     pub(crate) term: u64,
     /// The oldest batch with a change that the store contains or supersedes.
     pub(crate) since: u64,
+    /// Its records have all their changes up to this batch.
+    pub(crate) through: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -106,11 +137,15 @@ pub struct Output<T> {
     pub loads: Vec<Load>,
     pub stores: Vec<Store>,
     pub answers: Vec<(T, RequestResult)>,
+    /// For [`kvasir_commands::RequestBuilder::remove_pages`]. These are hints, and may be lost.
+    pub dead_roots: Vec<Bytes>,
+    /// The leader has used up its turn. The caller should let others run, and then poll again.
+    pub is_busy: bool,
 }
 
 impl<T> Default for Output<T> {
     fn default() -> Self {
-        let (messages, writes, loads, stores, answers) = Default::default();
-        Self { messages, writes, loads, stores, answers }
+        let (messages, writes, loads, stores, answers, dead_roots) = Default::default();
+        Self { messages, writes, loads, stores, answers, dead_roots, is_busy: false }
     }
 }

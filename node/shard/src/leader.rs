@@ -1,17 +1,24 @@
 //! Runs requests one after the other on a cache, and commits their effects to the journal.
 //!
-//! - [`running`] takes a request from its arrival to its reply, with a [`draft`] of the [`cache`].
+//! - [`admission`] takes a request until it may run, and [`running`] from there to its reply, with
+//!   a [`draft`] of the [`cache`].
 //! - [`waiting`] holds those that lack a key or room, and [`senders`] their receipts and replies.
+//! - [`rehearsal`] finds what requests need beyond their declared keys, and [`loads`] asks for it.
 //! - [`large_replies`] and [`load_window`] limit the memory of replies and records on their way.
 //! - [`storing`] has the owners store committed changes, and [`trimming`] then shortens the journal.
+//! - [`inheritance`] takes over the changes in an earlier leader's journal.
 //!
 //! Invariant: a key's last change is in the journal or on a majority of its owners, and in the
 //! cache until it is the latter.
 
+mod admission;
 mod cache;
 mod draft;
+mod inheritance;
 mod large_replies;
 mod load_window;
+mod loads;
+mod rehearsal;
 mod running;
 mod senders;
 mod storing;
@@ -21,15 +28,18 @@ mod waiting;
 use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::version::{Ballot, Position, Version};
-use kvasir_journal::effects::{self, Effect, Effects};
+use kvasir_journal::effects::{Effect, Effects};
 use kvasir_journal::planted::{Bug, is_planted};
 use kvasir_journal::{Ack, Journal, Outbox, Replication};
 use serde::{Deserialize, Serialize};
 
 use crate::host::{Change, Host, Key, Limits, Output, Store, Ticket};
+use admission::Settling;
 use cache::Cache;
+use inheritance::Inherited;
 use large_replies::LargeReplies;
-use running::Settling;
+use loads::Loads;
+use rehearsal::Rehearsals;
 use senders::Senders;
 use storing::Storing;
 use trimming::Pins;
@@ -39,6 +49,10 @@ use waiting::Waiting;
 const TIME_LEAD_MAX_MS: u64 = 60_000;
 /// A batch of this size does not wait for the sync of the one before, since its transfer takes time.
 const EAGER_BATCH_BYTES: usize = 256 << 10;
+/// The leader starts no further request in a turn after this much work, which is about 10 ms.
+const TURN_WORK: usize = 100_000;
+/// Changed pages do not wait for further changes while the journal is larger than this.
+const PATIENT_JOURNAL_BYTES: usize = 8 << 20;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
@@ -53,6 +67,12 @@ pub struct LeaderStats {
     pub cached_keys: usize,
     pub cached_bytes: usize,
     pub waiting_requests: usize,
+    /// The runs under this ballot that have met something unloaded, and the rehearsals among them.
+    pub incomplete_runs: u64,
+    pub rehearsed_runs: u64,
+    /// The loads that it has begun under this ballot, and the records that it has had stored.
+    pub loads: u64,
+    pub stored_bytes: u64,
 }
 
 /// A leader's cache, which is valid for a journal at this position.
@@ -71,7 +91,16 @@ pub(crate) struct Leader {
     open: Effects,
     version: Version,
     time_ms: u64,
+    /// What `TIME` tells the next script, at least.
+    clock_us: u64,
+    /// The work of this turn, and whether the last one has left requests to run.
+    turn_work: usize,
+    is_behind: bool,
     cache: Cache,
+    inherited: Inherited,
+    loads: Loads,
+    rehearsals: Rehearsals,
+    dead_roots: Vec<Bytes>,
     pins: Pins,
     senders: Senders,
     large_replies: LargeReplies,
@@ -105,11 +134,18 @@ impl Leader {
                 false => Version { epoch: info.version.epoch.max(host.epoch()), counter },
             },
             time_ms: Some(info.time_ms).filter(|ms| *ms < time_ms + TIME_LEAD_MAX_MS).unwrap_or(0),
+            clock_us: 0,
+            turn_work: 0,
+            is_behind: false,
+            inherited: Inherited::default(),
+            loads: Loads::new(replication.ballot().round),
+            rehearsals: Rehearsals::default(),
+            dead_roots: Vec::new(),
             cache: retained.filter(is_valid).map(|one| one.0.unpinned()).unwrap_or_default(),
             pins: Pins::new(info.first.max(1), bodies, host.now_ms()),
             senders: Senders::default(),
             large_replies: LargeReplies::default(),
-            waiting: Waiting::new(replication.ballot().round),
+            waiting: Waiting::default(),
             storing: Storing::default(),
             settling: Vec::new(),
             confirmed: (0, host.now_ms()),
@@ -118,28 +154,6 @@ impl Leader {
         leader.inherit(&inherited, host.now_ms())?;
         leader.seal(host.now_ms());
         Ok(leader)
-    }
-
-    /// Makes the journal's changes and receipts this leader's own. All count as unstored.
-    fn inherit(&mut self, journal: &Journal, now_ms: u64) -> Result<(), UnreadableJournal> {
-        for batch in journal.batches() {
-            let (body, number) = (batch.body(), batch.info().position.number);
-            for effect in effects::decode(&body).ok_or(UnreadableJournal)? {
-                match effect {
-                    (_, Effect::Change { database, key, record }) => {
-                        let key = Key { database, name: Bytes::copy_from_slice(key) };
-                        let change = Change { key, record: Bytes::copy_from_slice(record) };
-                        self.cache.set(&change, number, &mut self.pins);
-                        self.storing.add(self.first_batch, change);
-                    }
-                    (Some(sender), effect) => {
-                        self.senders.inherit(sender, effect, (number, now_ms), &mut self.pins);
-                    }
-                    (None, _) => return Err(UnreadableJournal),
-                }
-            }
-        }
-        Ok(())
     }
 
     /// Returns the journal with all effects, and the cache that belongs to it.
@@ -169,11 +183,15 @@ impl Leader {
         LeaderStats {
             backlog: Backlog {
                 journal_bytes: self.journal().bytes(),
-                unstored_keys: self.cache.unstored(),
+                unstored_keys: self.cache.unstored() + self.inherited.len(),
             },
             cached_keys: self.cache.len(),
             cached_bytes: self.cache.bytes(),
             waiting_requests: self.waiting.len(),
+            incomplete_runs: self.rehearsals.incomplete_runs + self.rehearsals.rehearsed_runs,
+            rehearsed_runs: self.rehearsals.rehearsed_runs,
+            loads: self.loads.begun,
+            stored_bytes: self.storing.finished_bytes,
         }
     }
 
@@ -186,9 +204,9 @@ impl Leader {
         self.storing.finish(ticket, &change);
         let is_repeated = !is_stored && self.cache.is_unstored(&change);
         if is_stored {
-            self.cache.mark_stored(&change, &mut self.pins);
+            self.cache.mark_stored(&change, ticket.through, &mut self.pins);
         } else if is_repeated {
-            self.storing.make_due(ticket.since, change);
+            self.storing.repeat(ticket.since, change);
         } else {
             // A later change has to be stored in its place.
             self.settling.iter_mut().for_each(|waiter| waiter.batch = self.pins.open());
@@ -196,13 +214,34 @@ impl Leader {
         is_repeated
     }
 
-    /// Adds a key's new record to the open batch.
-    fn record(&mut self, change: Change) {
-        let (Key { database, name }, batch) = (&change.key, self.pins.open());
-        self.open.push(&Effect::Change { database: *database, key: name, record: &change.record });
-        let key = self.cache.set(&change, batch, &mut self.pins);
-        self.waiting.cancel_load(&key);
-        self.storing.add(batch, Change { key, ..change });
+    /// Adds a new record to the open batch, or else the splice that leads to it.
+    fn record(&mut self, change: Change, splice: Option<&[u8]>) {
+        let (&Key { database, ref name }, batch) = (&change.key, self.pins.open());
+        self.open.push(&match splice {
+            Some(record) => Effect::Splice { database, key: name, record },
+            None => Effect::Change { database, key: name, record: &change.record },
+        });
+        self.inherited.remove(&change.key, &mut self.pins);
+        if self.loads.cancel(&change.key) {
+            self.waiting.provide(&change.key, 0, None);
+        }
+        let (change, slot) = self.cache.set(change, (batch, splice.is_some()), &mut self.pins);
+        self.storing.add(batch, change, slot);
+    }
+
+    /// Limits the changed pages of one request, and those of all that are not yet stored.
+    fn pages_max_bytes(&self) -> usize {
+        (self.limits.cache_bytes / 4).max(draft::JOURNALED_MAX_BYTES)
+    }
+
+    fn is_busy(&self) -> bool {
+        self.turn_work >= TURN_WORK
+    }
+
+    /// Returns whether the turn was used up.
+    pub fn end_turn(&mut self) -> bool {
+        (self.is_behind, self.turn_work) = (self.is_busy(), 0);
+        self.is_behind
     }
 
     fn seal(&mut self, now_ms: u64) {
@@ -216,7 +255,11 @@ impl Leader {
         self.large_replies.remove_lost(host.now_ms());
         self.carry_forward(host);
         self.storing.check_generation(host.generation(), &mut self.replication);
-        stores.extend(self.storing.take(self.ballot().round));
+        let is_urgent = !self.settling.is_empty()
+            || self.pins.needed_bytes() >= PATIENT_JOURNAL_BYTES
+            || 2 * self.cache.unstored_page_bytes() >= self.pages_max_bytes();
+        self.storing.take((self.ballot().round, host.now_ms()), is_urgent, stores);
+        self.inherited.plan_loads(&mut self.loads);
         if self.pins.is_worth_trimming(host.now_ms()) {
             self.seal(host.now_ms());
         }
@@ -231,10 +274,12 @@ impl Leader {
         self.storing.advance(committed, confirmed);
         self.senders.release(self.me, &self.replication, &mut out.messages);
         self.pins.advance();
-        self.run_ready(host);
+        self.run_waiting(host);
         self.answer_settled(host);
         self.cache.evict(self.limits.cache_bytes, |key| self.waiting.wants(key));
-        out.loads.extend(self.waiting.take_loads(host.now_ms()));
+        let is_needed = |key: &Key| self.waiting.wants(key) || self.inherited.contains(key);
+        self.loads.take(host.now_ms(), is_needed, &mut out.loads);
+        out.dead_roots.append(&mut self.dead_roots);
         let least_bytes = if self.replication.is_syncing() { EAGER_BATCH_BYTES } else { 1 };
         if self.open.body().len() >= least_bytes {
             self.seal(host.now_ms());

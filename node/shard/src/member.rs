@@ -401,6 +401,11 @@ impl<T> Member<T> {
             let own = Vec::from_iter(self.out.messages.extract_if(.., |(to, _)| *to == me));
             if own.is_empty() {
                 self.out.writes.extend(self.acceptor.take_writes());
+                self.out.is_busy = if let Role::Leader(leader) = &mut self.role {
+                    leader.end_turn()
+                } else {
+                    false
+                };
                 return &mut self.out;
             }
             own.into_iter().for_each(|(_, message)| self.receive(me, message, host));

@@ -107,34 +107,16 @@ pub enum Refusal {
     Unwritable,
     #[error("the disks of a key's owners are full")]
     DiskFull,
-    #[error(
-        "the request reads more than {0} bytes, a limit that grows with redis.collection_cache_bytes"
-    )]
-    ReadsTooMuch(usize),
-    #[error("the request writes more than {0} bytes")]
-    WritesTooMuch(usize),
-    #[error("the reply would exceed {0} bytes")]
-    ReplyTooLarge(usize),
+    /// Only a smaller request can succeed. This is the whole error line, with a remedy.
+    #[error("{0}")]
+    TooLarge(String),
     #[error("the leader does not understand the request")]
     Malformed,
-    #[error("the request uses more than {0} keys")]
-    TooManyKeys(usize),
-    #[error("the request copies more than {0} bytes, since each change copies its whole value")]
-    CopiesTooMuch(usize),
-}
-
-impl Refusal {
-    /// Whether only a smaller request can succeed.
-    pub fn is_for_size(&self) -> bool {
-        matches!(
-            self,
-            Self::ReadsTooMuch(_)
-                | Self::WritesTooMuch(_)
-                | Self::ReplyTooLarge(_)
-                | Self::TooManyKeys(_)
-                | Self::CopiesTooMuch(_)
-        )
-    }
+    #[error("the request's keys were not loaded in time")]
+    SlowLoads,
+    /// The sender has to repeat the request with the sources of its scripts.
+    #[error("the leader does not know a script")]
+    UnknownScript,
 }
 
 impl Message {

@@ -159,9 +159,9 @@ impl<T> Sender<T> {
             let one = self.pending.remove(&reply.number).expect("it is pending");
             match result {
                 // A read has a receipt if it has deleted an expired key.
-                Err(Failure::ReplyLost | Failure::Refused(Refusal::Overloaded))
-                    if one.may_restart =>
-                {
+                Err(
+                    Failure::ReplyLost | Failure::Refused(Refusal::Overloaded | Refusal::SlowLoads),
+                ) if one.may_restart => {
                     let give_up_ms = GIVE_UP_MS + now_ms.min(one.arrived_ms + EXTRA_MAX_MS);
                     self.add(Pending { give_up_ms, may_restart: false, copy: 0, ..one });
                 }

@@ -111,6 +111,17 @@ impl Sim {
         Some(ReplicaRead::new(view.me, (hash, partition), owner, record.as_ref()))
     }
 
+    /// Counts the pages of collections in a running host's store, without their tombstones.
+    pub async fn stored_pages(&self, host: usize) -> usize {
+        let shared = self.hosts[host].shared.borrow().upgrade().expect("the node runs");
+        let (store, first) = (shared.replica.store(), TableKey::first_of(0));
+        let all = store.scan(&store.snapshot(), &first, None, usize::MAX, usize::MAX).await;
+        let is_page = |(key, record): &&(TableKey, bytes::Bytes)| {
+            key.bucket().is_empty() && kvasir_core::version::Versioned::value_of(record).is_some()
+        };
+        all.expect("a readable store").entries.iter().filter(is_page).count()
+    }
+
     /// Returns a node's work counters since its start, and its usage of each bounded resource.
     /// Returns `None` if the node is not running.
     pub fn inspect(&self, host: usize) -> Option<(WorkCounters, Vec<ResourceSample>)> {

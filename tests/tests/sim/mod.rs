@@ -73,6 +73,7 @@ mod rename;
 mod rename_races;
 mod sequential;
 mod serial;
+mod serial_collections;
 mod serial_histories;
 mod serial_limits;
 mod serial_races;

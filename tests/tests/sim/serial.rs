@@ -149,9 +149,7 @@ fn what_would_bypass_the_leader_is_refused() {
         db.json(0, Method::PUT, "/v1/buckets/redis-2", r#"{"mode": "redis"}"#).await;
         sleep_secs(3).await;
         assert_eq!(db.command(0, "SET key 1").await, "OK");
-        for commands in
-            ["HSET key a 1", "EVAL return(1) 1 key", "COPY key key DB 2", "MULTI; SELECT 2"]
-        {
+        for commands in ["BLPOP list 1", "MOVE key 2", "COPY key key DB 2", "MULTI; SELECT 2"] {
             let reply = script(&db, 0, commands).await;
             assert!(reply.contains("-ERR") && reply.contains("serial"), "{commands}: {reply}");
         }
@@ -280,7 +278,7 @@ fn owner_that_was_down_catches_up_and_tombstones_are_erased() {
         );
         db.start(2);
         sleep_secs(120).await;
-        assert_eq!(db.erased(), 3 * 20, "only the leader removes an expired key");
+        assert_eq!(db.erased(), 3 * 21, "the sweeper has the expired key deleted too");
         assert_eq!(script(&db, 2, "KEYS *; GET key0").await, "kept; ");
         assert!(db.replica(2, "redis-0", "kept").await.expect("it runs").found);
     });

@@ -78,7 +78,7 @@ fn burst_of_large_values_leaves_small_disks_able_to_delete() {
 }
 
 /// Sends commands on one connection, and returns the last reply.
-async fn last_reply(db: &Database, host: usize, commands: &[Vec<Bytes>]) -> String {
+pub async fn last_reply(db: &Database, host: usize, commands: &[Vec<Bytes>]) -> String {
     let client = db.redis_client(Duration::from_secs(10));
     let replies = client.send(&format!("n{host}:6379"), commands).await.expect("replies");
     reply_text(replies.last().expect("a reply"))
@@ -130,12 +130,15 @@ fn request_that_would_occupy_the_leader_is_refused_without_any_effect() {
         let appends = vec![vec!["APPEND".into(), "large".into(), "x".into()]; 70];
         let transaction = [&[vec!["MULTI".into()]], &appends[..], &[vec!["EXEC".into()]]].concat();
         let refusal = last_reply(&db, 1, &transaction).await;
-        assert!(refusal.starts_with("-ERR not run: the request copies more than"), "{refusal}");
+        assert!(
+            refusal.starts_with("-ERR the request was not run: the values that it"),
+            "{refusal}"
+        );
 
         let del = Vec::from_iter(["DEL"].into_iter().chain(vec!["large"; 50_001]).map(Bytes::from));
         let transaction = [vec!["MULTI".into()], del.clone(), del, vec!["EXEC".into()]];
         let refusal = last_reply(&db, 2, &transaction).await;
-        assert!(refusal.starts_with("-ERR not run: the request uses more than"), "{refusal}");
+        assert!(refusal.starts_with("-ERR the request was not run: its keys exceed"), "{refusal}");
         assert_eq!(db.command(0, "STRLEN large").await, "5000001");
         assert_eq!(last_reply(&db, 1, &appends).await, "5000071", "a pipeline runs in steps");
     });

@@ -112,6 +112,6 @@ impl Shape {
 
     /// Returns the key's type in a `redis` bucket.
     pub fn kind(&self, now_ms: u64) -> Option<RedisType> {
-        self.as_set().resolve(now_ms).kind
+        self.as_set().kind(now_ms)
     }
 }

@@ -10,25 +10,14 @@
 //! A key thus has one type, the same on every node. Entries of another type are hidden until the
 //! next write removes them.
 
-use serde::{Deserialize, Serialize};
-
 use super::expiry::{Expiries, TtlSetting, TtlSettings};
 
+pub use crate::version::RedisType;
 use crate::version::counter::{IncrementRun, Target};
 use crate::version::dot::Dot;
 use crate::version::rank::{Rank, WriteTime};
 use crate::version::set::SiblingSet;
 use crate::version::sibling::{Payload, Sibling};
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum RedisType {
-    /// A string, or a number.
-    String,
-    Hash,
-    Set,
-    SortedSet,
-    List,
-}
 
 impl RedisType {
     /// Whether the key's contents are one entry, which each write replaces.
@@ -85,7 +74,7 @@ impl SiblingSet {
     }
 
     pub fn kind(&self, now_ms: u64) -> Option<RedisType> {
-        self.resolve(now_ms).kind
+        self.resolve(now_ms).kind.map(|kind| self.versioned_kind().unwrap_or(kind))
     }
 
     pub fn expires_ms(&self, now_ms: u64) -> Option<u64> {

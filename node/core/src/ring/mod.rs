@@ -28,7 +28,9 @@ pub use document::check::InvalidDocument;
 pub use document::feature_level::{FeatureLevel, LevelSupport};
 pub use document::handover::{Handover, Handovers};
 pub use document::member::{Member, MemberState};
-pub use document::names::{BucketName, DATABASES, JOURNAL_KEY, TokenSecret};
+pub use document::names::{
+    BucketName, DATABASES, JOURNAL_KEY, PAGE_TAG, TokenSecret, accounted_bucket,
+};
 pub use document::progress::{MoveRecord, MoveStage, OperationProgress, OperationSummary};
 pub use document::record::{Operation, OperationKind, OperationRecord, OperationState};
 pub use document::restore::{

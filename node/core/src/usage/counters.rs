@@ -102,13 +102,29 @@ impl Counters {
 
     /// Adds a record of size `bytes` if `sign` is 1, or removes it if `sign` is -1.
     pub fn add(&mut self, bucket: &[u8], summary: RecordSummary, bytes: usize, sign: i64) {
+        let horizon_ms = self.horizon_ms;
+        self.change((bucket, summary.incarnation), |counts| {
+            counts.add(summary, bytes, sign, horizon_ms);
+        });
+    }
+
+    /// Like [`Self::add`], for a page of a collection. It is no key, so only its bytes count, until
+    /// it becomes a tombstone for reclaim.
+    pub fn add_page(&mut self, bucket: &[u8], summary: RecordSummary, bytes: usize, sign: i64) {
+        self.change((bucket, summary.incarnation), |counts| {
+            counts.records += sign * i64::from(summary.any == Visibility::Never);
+            counts.bytes += sign * bytes as i64;
+        });
+    }
+
+    fn change(&mut self, (bucket, of): (&[u8], u64), change: impl FnOnce(&mut BucketCounts)) {
         let has_capacity = self.unnamed.is_none() && self.buckets.len() < BUCKETS_MAX;
         let incarnations = match self.buckets.get_mut(bucket) {
             Some(incarnations) => incarnations,
             None => match BucketName::new(bucket).filter(|_| has_capacity) {
                 Some(name) => self.buckets.entry(name).or_insert(Vec::with_capacity(1)),
                 None => {
-                    self.unnamed.get_or_insert_default().add(summary, bytes, sign, self.horizon_ms);
+                    change(self.unnamed.get_or_insert_default());
                     self.unnamed.take_if(|unnamed| !self.partial && unnamed.is_zero());
                     return;
                 }
@@ -116,12 +132,12 @@ impl Counters {
         };
         let at = incarnations
             .iter()
-            .position(|(incarnation, _)| *incarnation == summary.incarnation)
+            .position(|(incarnation, _)| *incarnation == of)
             .unwrap_or_else(|| {
-                incarnations.push((summary.incarnation, BucketCounts::default()));
+                incarnations.push((of, BucketCounts::default()));
                 incarnations.len() - 1
             });
-        incarnations[at].1.add(summary, bytes, sign, self.horizon_ms);
+        change(&mut incarnations[at].1);
         if incarnations[at].1.is_zero() {
             incarnations.remove(at);
             if incarnations.is_empty() {
@@ -189,6 +205,7 @@ impl Counters {
     }
 
     /// Returns how many records each bucket still has from before its last clear, if it has any.
+    /// Pages count as at least one.
     pub fn cleared<'a>(
         &'a self,
         clears: &'a Clears,
@@ -198,7 +215,7 @@ impl Counters {
             let records: i64 = incarnations
                 .iter()
                 .filter(|(stored, _)| stored < current)
-                .map(|(_, counts)| counts.records)
+                .map(|(_, counts)| counts.records.max((counts.bytes > 0).into()))
                 .sum();
             (records > 0).then_some((name, records as u64))
         })

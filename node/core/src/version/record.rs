@@ -167,6 +167,12 @@ impl Versioned {
         Self::read(reader)
     }
 
+    /// Returns the value in a stored record, if that is versioned and has one.
+    pub fn value_of(record: &[u8]) -> Option<&[u8]> {
+        let mut reader = Reader::new(Record::set_bytes(record)?);
+        Self::read_head(&mut reader).ok()?.1.then(|| &record[record.len() - reader.rest().len()..])
+    }
+
     /// Returns what decides a merge, or `None` if the stored record is not versioned.
     pub fn rank(record: &[u8]) -> Option<(u64, Version)> {
         let head = Self::read_head(&mut Reader::new(Record::set_bytes(record)?)).ok()?.0;

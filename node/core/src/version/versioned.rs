@@ -3,15 +3,17 @@
 //!
 //! ```text
 //! set = 8 incarnation epoch counter written flags(1) [deadline] [value]
-//! flags 1 the rest is a value (else tombstone), 2 a deadline follows
+//! flags 1 the rest is a value (else tombstone), 2 a deadline follows, 4 times the type
 //! ```
-//! As a [`SiblingSet`], the record has one sibling, whose dot is the version.
+//! As a [`SiblingSet`], the record has one sibling, whose dot is the version. The name of a
+//! collection's type is its content type.
 
 use bytes::Bytes;
 
 use super::dot::{Actor, Dot};
 use super::hybrid_clock::Timestamp;
 use super::reader::{CodecError, Reader, put_number};
+use super::redis_type::RedisType;
 use super::set::{Form, SiblingSet};
 use super::sibling::{Payload, Sibling};
 use super::version_vector::Context;
@@ -19,6 +21,7 @@ use super::version_vector::Context;
 pub const VERSIONED_LAYOUT: u8 = 8;
 const VALUE: u8 = 1;
 const DEADLINE: u8 = 2;
+const KIND_SHIFT: u8 = 2;
 
 /// Orders the writing requests of all shards that have ever led a key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -37,6 +40,9 @@ pub struct Versioned {
     pub written_ms: u64,
     /// The value expires after this time. It stays until the leader deletes it.
     pub deadline_ms: Option<u64>,
+    /// A page and a tombstone count as strings.
+    pub kind: RedisType,
+    /// Of a collection, this is its root or its header (`docs/internals/pages.md`).
     pub value: Option<Bytes>,
 }
 
@@ -48,7 +54,8 @@ impl Versioned {
             put_number(out, number);
         }
         let deadline_ms = self.deadline_ms.filter(|_| self.value.is_some());
-        out.push(self.value.as_ref().map_or(0, |_| VALUE) | deadline_ms.map_or(0, |_| DEADLINE));
+        let flags = self.value.as_ref().map_or(0, |_| VALUE | (self.kind as u8) << KIND_SHIFT);
+        out.push(flags | deadline_ms.map_or(0, |_| DEADLINE));
         deadline_ms.into_iter().for_each(|deadline_ms| put_number(out, deadline_ms));
         out.extend_from_slice(self.value.as_deref().unwrap_or_default());
     }
@@ -60,14 +67,13 @@ impl Versioned {
         let incarnation = reader.number(ITEM)?;
         let version = Version { epoch: reader.number(ITEM)?, counter: reader.number(ITEM)? };
         let (written_ms, flags) = (reader.number(ITEM)?, reader.byte(ITEM)?);
-        if ![0, VALUE, VALUE | DEADLINE].contains(&flags)
-            || version.counter == 0
-            || Timestamp::from_millis(written_ms).millis() != written_ms
-        {
-            return Err(CodecError::NotCanonical("a versioned record is invalid"));
-        }
+        let is_valid = (flags == 0 || flags & VALUE != 0)
+            && version.counter > 0
+            && Timestamp::from_millis(written_ms).millis() == written_ms;
+        let kind = RedisType::ALL.get(usize::from(flags >> KIND_SHIFT)).filter(|_| is_valid);
+        let kind = *kind.ok_or(CodecError::NotCanonical("a versioned record is invalid"))?;
         let deadline_ms = (flags & DEADLINE != 0).then(|| reader.number(ITEM)).transpose()?;
-        Ok((Self { incarnation, version, written_ms, deadline_ms, value: None }, flags != 0))
+        Ok((Self { incarnation, version, written_ms, deadline_ms, kind, value: None }, flags != 0))
     }
 
     pub(super) fn read(mut reader: Reader<'_>) -> Result<Self, CodecError> {
@@ -80,11 +86,12 @@ impl Versioned {
 impl From<Versioned> for SiblingSet {
     fn from(record: Versioned) -> Self {
         let dot = Actor { tag: record.version.epoch, serial: 0 }.dot(record.version.counter);
+        let content_type = (record.kind != RedisType::String).then(|| record.kind.name().into());
         let sibling = Sibling {
             timestamp: Timestamp::from_millis(record.written_ms),
             expires_ms: record.deadline_ms,
             payload: match record.value {
-                Some(bytes) => Payload::Value { bytes, content_type: None },
+                Some(bytes) => Payload::Value { bytes, content_type },
                 None => Payload::Tombstone,
             },
         };
@@ -104,8 +111,17 @@ impl SiblingSet {
             version: Version { epoch: actor.tag, counter: *count },
             written_ms: sibling.timestamp.millis(),
             deadline_ms: sibling.expires_ms,
+            kind: self.versioned_kind().unwrap_or(RedisType::String),
             value: sibling.payload.value().cloned(),
         })
+    }
+
+    /// Returns the type of a collection that a leader has written.
+    pub fn versioned_kind(&self) -> Option<RedisType> {
+        let (_, sibling) =
+            self.siblings().iter().next().filter(|_| self.form() == Form::Versioned)?;
+        let Payload::Value { content_type: Some(name), .. } = &sibling.payload else { return None };
+        RedisType::ALL.into_iter().find(|kind| kind.name() == name)
     }
 }
 
@@ -120,13 +136,30 @@ mod tests {
 
     fn record(counter: u64, value: Option<&'static str>, deadline_ms: Option<u64>) -> Versioned {
         let (version, value) = (Version { epoch: 3, counter }, value.map(Bytes::from));
-        Versioned { incarnation: 2, version, written_ms: 10, deadline_ms, value }
+        Versioned {
+            incarnation: 2,
+            version,
+            written_ms: 10,
+            deadline_ms,
+            kind: RedisType::String,
+            value,
+        }
     }
 
     #[test]
     fn layout_is_fixed() {
         let encoded = record(300, Some("v"), Some(20)).encode_record();
         assert_eq!(encoded[..], [1, 0, 8, 2, 3, 0xac, 2, 10, 3, 20, b'v']);
+    }
+
+    #[test]
+    fn type_of_a_collection_is_kept_in_the_record_and_in_its_shape() {
+        let list = Versioned { kind: RedisType::List, ..record(1, Some("v"), None) };
+        assert_eq!(list.encode_record()[..], [1, 0, 8, 2, 3, 1, 10, 17, b'v']);
+        let set = Record::decode(&list.encode_record()).unwrap().set;
+        assert_eq!(set.versioned(), Some(list));
+        let shape = crate::version::Shape::decode(&set.shape().encode()).unwrap();
+        assert_eq!(shape.kind(0), Some(RedisType::List));
     }
 
     #[test]
@@ -176,7 +209,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn only_canonical_bytes_decode(rest in prop::collection::vec(0_u8..4, 0..10)) {
+        fn only_canonical_bytes_decode(rest in prop::collection::vec(prop_oneof![0_u8..4, 0_u8..24], 0..10)) {
             let bytes = [&[VERSIONED_LAYOUT], &rest[..]].concat();
             if let Ok(set) = SiblingSet::decode(&bytes) {
                 prop_assert_eq!(set.encode(), bytes);

@@ -1,7 +1,7 @@
 //! What operations read and journal, and how full they leave the pages.
 
 use super::Store;
-use crate::{Direction, PAGE_BYTES, ROOT};
+use crate::{Direction, ROOT};
 
 const VALUE: &[u8] = &[7; 40];
 
@@ -12,7 +12,7 @@ fn scattered(number: u64) -> [u8; 8] {
 
 fn sorted(page_bytes: usize, keys: impl Iterator<Item = [u8; 8]>) -> Store {
     let mut store = Store::new(1, page_bytes);
-    store.request(|tree, store| keys.for_each(|key| drop(tree.put(store, 0, (&key, VALUE)))));
+    store.request(|tree, store| keys.for_each(|key| drop(tree.set(store, &key, Some(VALUE)))));
     store.check();
     store
 }
@@ -20,7 +20,7 @@ fn sorted(page_bytes: usize, keys: impl Iterator<Item = [u8; 8]>) -> Store {
 fn list(page_bytes: usize, length: u64) -> Store {
     let mut store = Store::new(1, page_bytes);
     store.request(|tree, store| {
-        (0..length).for_each(|rank| tree.insert_at(store, 0, (rank, VALUE)).unwrap());
+        (0..length).for_each(|rank| tree.insert(store, rank, VALUE));
     });
     store
 }
@@ -33,9 +33,9 @@ fn fill(store: &Store) -> usize {
 
 #[test]
 fn tree_is_inline_up_to_a_page_and_never_again() {
-    let mut store = list(PAGE_BYTES, 195);
+    let mut store = list(8 << 10, 195);
     assert!(store.begin(ROOT).is_inline());
-    let push = store.request(|tree, store| tree.insert_at(store, 0, (195, VALUE)).unwrap());
+    let push = store.request(|tree, store| tree.insert(store, 195, VALUE));
     assert!(!store.begin(ROOT).is_inline());
     assert_eq!(push.pages, 3, "the root, the full leaf and the new one");
     store.request(|tree, store| tree.remove_range(store, 0, 0..190).unwrap());
@@ -51,8 +51,8 @@ fn lookup_reads_one_page_of_each_level_and_a_write_journals_little_for_each() {
         let key = scattered(number);
         store.request(|tree, store| assert_eq!(tree.get(store, 0, &key), Ok(None)));
         assert_eq!(store.asked.len(), height);
-        bytes += store.request(|tree, store| drop(tree.put(store, 0, (&key, VALUE)))).bytes;
-        let repeated = store.request(|tree, store| drop(tree.put(store, 0, (&key, VALUE))));
+        bytes += store.request(|tree, store| drop(tree.set(store, &key, Some(VALUE)))).bytes;
+        let repeated = store.request(|tree, store| drop(tree.set(store, &key, Some(VALUE))));
         assert_eq!(repeated.pages, 0);
     }
     // Splits journal an element again, up to twice on average.
@@ -64,12 +64,33 @@ fn cold_range_takes_one_round_of_loads_for_each_level() {
     let mut store = list(1_024, 5_000);
     store.cold = store.pages.keys().copied().collect();
     let rounds = std::iter::repeat_with(|| {
-        store.request(|tree, store| {
-            _ = tree.read(store, 0, (9..4_000, Direction::Forward), |_, _| {})
-        });
+        store
+            .request(|tree, store| _ = tree.read(store, 0, (9..4_000, Direction::Forward), |_| {}));
         store.load()
     });
     assert_eq!(rounds.take_while(|has_loaded| *has_loaded).count(), store.height());
+}
+
+#[test]
+fn unloaded_leaf_brings_as_many_neighbours_as_the_source_wants() {
+    let mut store = list(1_024, 400);
+    store.cold = store.pages.keys().copied().collect();
+    for (read_ahead, rank, asked) in [(0, 200, 1), (3, 200, 7), (3, 0, 4)] {
+        store.read_ahead = read_ahead;
+        store.request(|tree, store| assert!(tree.replace_at(store, (0, rank), None).is_err()));
+        assert_eq!(store.asked.len(), asked);
+    }
+}
+
+#[test]
+fn many_elements_at_once_fill_their_pages() {
+    for rank in [Some(0), Some(100), None] {
+        let mut store = list(1_024, 100);
+        let values = std::iter::repeat_n(VALUE, 5_000);
+        store.request(|tree, store| tree.insert_at(store, (0, rank), values).unwrap());
+        store.check();
+        assert!(fill(&store) > 90, "{}", fill(&store));
+    }
 }
 
 #[test]
@@ -87,7 +108,7 @@ fn removals_give_pages_and_levels_back() {
     let mut store = sorted(1_024, (0..5_000).map(scattered));
     let mut remove = |numbers: std::ops::Range<u64>| {
         store.request(|tree, store| {
-            numbers.for_each(|at| drop(tree.remove(store, 0, &scattered(at))))
+            numbers.for_each(|at| drop(tree.set(store, &scattered(at), None)))
         });
         store.check();
         (fill(&store), store.pages.len())
@@ -101,8 +122,7 @@ fn queue_journals_little_more_than_its_elements_and_does_not_grow() {
     let mut store = list(1_024, 1_000);
     let (pages, height, mut bytes) = (store.pages.len(), store.height(), 0);
     for _ in 0..3_000 {
-        bytes +=
-            store.request(|tree, store| tree.insert_at(store, 0, (1_000, VALUE)).unwrap()).bytes;
+        bytes += store.request(|tree, store| tree.insert(store, 1_000, VALUE)).bytes;
         bytes += store.request(|tree, store| tree.remove_range(store, 0, 0..1).unwrap()).bytes;
     }
     assert!(bytes / 3_000 < 50 + 2 * 50 * height, "{bytes} bytes");
@@ -130,9 +150,9 @@ fn trimming_touches_few_pages_and_leaves_the_rest_to_a_further_root() {
 #[test]
 fn oversized_element_is_not_journaled_again_for_its_neighbours() {
     let (mut store, large) = (list(1_024, 100), vec![1; 100_000]);
-    store.request(|tree, store| tree.insert_at(store, 0, (50, &large)).unwrap());
+    store.request(|tree, store| tree.insert(store, 50, &large));
     for rank in [50, 52, 51, 53] {
-        let cost = store.request(|tree, store| tree.insert_at(store, 0, (rank, VALUE)).unwrap());
+        let cost = store.request(|tree, store| tree.insert(store, rank, VALUE));
         assert!(cost.bytes < 1_024, "{cost:?}");
     }
     store.check();

@@ -9,10 +9,12 @@ use bytes::Bytes;
 
 use crate::node::Node;
 use crate::{
-    Direction, PageChange, PageRef, Pages, ROOT, Tree, Version, is_valid_page, owner, root,
+    Direction, PageChange, PageRef, Pages, ROOT, Splice, Tree, Unloaded, Version, is_valid_page,
+    owner, root,
 };
 
 type Element = (Vec<u8>, Vec<u8>);
+type OldValue = Result<Option<Bytes>, Unloaded>;
 
 #[derive(Default)]
 struct Store {
@@ -24,6 +26,7 @@ struct Store {
     /// The pages that the last request has asked for.
     asked: BTreeSet<u64>,
     deleted: BTreeSet<u64>,
+    read_ahead: usize,
 }
 
 /// What a request has added to the journal.
@@ -39,6 +42,23 @@ impl Pages for Store {
         assert_eq!(*stored, version, "the version of page {number}");
         self.asked.insert(number);
         (!self.cold.contains(&number)).then(|| page.clone())
+    }
+
+    fn read_ahead(&mut self) -> usize {
+        self.read_ahead
+    }
+}
+
+/// Single elements, on top of the operations for many.
+impl Tree {
+    fn set(&mut self, store: &mut Store, key: &[u8], new: Option<&[u8]>) -> OldValue {
+        let (mut old, new) = (None, new.map(Bytes::copy_from_slice));
+        self.update(store, (0, &[key]), |_, value| old = std::mem::replace(value, new.clone()))?;
+        Ok(old)
+    }
+
+    fn insert(&mut self, store: &mut Store, rank: u64, value: &[u8]) {
+        self.insert_at(store, (0, Some(rank)), [value].into_iter()).unwrap();
     }
 }
 
@@ -67,7 +87,9 @@ impl Store {
             };
             assert!(is_valid_page(&page));
             cost.bytes += splice.as_ref().map_or(page.len(), |splice| {
-                assert_eq!(splice.apply(&self.pages[&number].1).as_ref(), Some(&page));
+                let mut edited = self.pages[&number].1.to_vec();
+                Splice::apply(splice.encoded(), &mut edited).unwrap();
+                assert_eq!(edited, page);
                 splice.bytes()
             });
             self.cold.remove(&number);
@@ -89,7 +111,7 @@ impl Store {
 
     fn elements(&mut self, index: usize) -> Vec<Element> {
         let (tree, mut elements) = (self.begin(ROOT), Vec::new());
-        let visit = |key: &[u8], value: &[u8]| elements.push((key.to_vec(), value.to_vec()));
+        let visit = |one: crate::Element<'_>| elements.push((one.key.to_vec(), one.value.to_vec()));
         let cold = std::mem::take(&mut self.cold);
         tree.read(self, index, (0..tree.len(index), Direction::Forward), visit).unwrap();
         self.cold = cold;

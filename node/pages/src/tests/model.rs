@@ -17,8 +17,10 @@ enum Operation {
     Put(Element),
     Remove(Index),
     Get(Vec<u8>),
-    Insert(StartRank, Vec<u8>),
-    Replace(Index, Vec<u8>),
+    /// Sets or removes many keys at once.
+    Update(Vec<(Vec<u8>, Option<Vec<u8>>)>),
+    Insert(StartRank, Vec<Vec<u8>>),
+    Replace(Index, Option<Vec<u8>>),
     /// The index, a place in it, and the largest number of elements from there.
     RemoveRange(usize, StartRank, u64),
     Read(usize, StartRank, u64, Direction),
@@ -71,8 +73,10 @@ fn operation() -> impl Strategy<Value = Operation> {
         20 => (bytes(), bytes()).prop_map(Operation::Put),
         4 => any::<Index>().prop_map(Operation::Remove),
         3 => bytes().prop_map(Operation::Get),
-        20 => (place(), bytes()).prop_map(|(place, value)| Operation::Insert(place, value)),
-        3 => (any::<Index>(), bytes()).prop_map(|(at, value)| Operation::Replace(at, value)),
+        3 => vec((bytes(), proptest::option::of(bytes())), 0..40).prop_map(Operation::Update),
+        20 => (place(), prop_oneof![10 => vec(bytes(), 1), 1 => vec(bytes(), 0..40)])
+            .prop_map(|(place, values)| Operation::Insert(place, values)),
+        3 => (any::<Index>(), proptest::option::of(bytes())).prop_map(|(at, value)| Operation::Replace(at, value)),
         3 => (0..2_usize, place(), count()).prop_map(|(a, b, c)| Operation::RemoveRange(a, b, c)),
         3 => (0..2_usize, place(), count(), direction)
             .prop_map(|(a, b, c, d)| Operation::Read(a, b, c, d)),
@@ -103,7 +107,7 @@ impl Model {
         let span = |ranks: Range<u64>| ranks.start as usize..ranks.end as usize;
         match one {
             Operation::Put((key, value)) => {
-                let old = tree.put(store, SORTED, (key, value))?.map(Vec::from);
+                let old = tree.set(store, key, Some(value))?.map(Vec::from);
                 let at = search(key).map_or_else(|at| at..at, |at| at..at + 1);
                 let replaced = sorted.splice(at, [(key.clone(), value.clone())]).next();
                 assert_eq!(old, replaced.map(|(_, value)| value));
@@ -111,7 +115,7 @@ impl Model {
             Operation::Remove(at) => {
                 let at = at.index(sorted.len() + 1);
                 let key = sorted.get(at).map_or(&b"absent"[..], |(key, _)| key);
-                let old = tree.remove(store, SORTED, key)?.map(Vec::from);
+                let old = tree.set(store, key, None)?.map(Vec::from);
                 assert_eq!(old, (at < sorted.len()).then(|| sorted.remove(at).1));
             }
             Operation::Get(key) => {
@@ -122,15 +126,24 @@ impl Model {
                     search(key).unwrap_or_else(|at| at) as u64
                 );
             }
-            Operation::Insert(place, value) => {
+            Operation::Update(changes) => return update(sorted, changes.clone(), tree, store),
+            Operation::Insert(place, values) => {
                 let rank = place.ranks(list.len(), 0).start;
-                tree.insert_at(store, LIST, (rank, value))?;
-                list.insert(rank as usize, (Vec::new(), value.clone()));
+                tree.insert_at(
+                    store,
+                    (LIST, Some(rank).filter(|_| !matches!(place, StartRank::Last))),
+                    values.iter().map(Vec::as_slice),
+                )?;
+                list.splice(span(rank..rank), values.iter().map(|one| (Vec::new(), one.clone())));
             }
             Operation::Replace(_, _) if list.is_empty() => {}
             Operation::Replace(at, value) => {
-                tree.replace_at(store, LIST, (at.index(list.len()) as u64, value))?;
-                at.get_mut(list).1 = value.clone();
+                let at = at.index(list.len());
+                assert_eq!(
+                    tree.replace_at(store, (LIST, at as u64), value.as_deref())?,
+                    list[at].1
+                );
+                list.splice(at..=at, value.iter().map(|one| (Vec::new(), one.clone())));
             }
             Operation::RemoveRange(index, place, count) => {
                 let ranks = place.ranks(self.indexes[*index].len(), *count);
@@ -140,7 +153,8 @@ impl Model {
             Operation::Read(index, place, count, direction) => {
                 let (ranks, mut seen) =
                     (place.ranks(self.indexes[*index].len(), *count), Vec::new());
-                let visit = |key: &[u8], value: &[u8]| seen.push((key.to_vec(), value.to_vec()));
+                let visit =
+                    |one: crate::Element<'_>| seen.push((one.key.to_vec(), one.value.to_vec()));
                 tree.read(store, *index, (ranks.clone(), *direction), visit)?;
                 if *direction == Direction::Backward {
                     seen.reverse();
@@ -154,6 +168,27 @@ impl Model {
         }
         Ok(())
     }
+}
+
+/// Changes the model for each key that the tree reaches.
+fn update(
+    sorted: &mut Vec<Element>,
+    mut changes: Vec<(Vec<u8>, Option<Vec<u8>>)>,
+    tree: &mut Tree,
+    store: &mut Store,
+) -> Result<(), Unloaded> {
+    changes.sort_by(|one, other| one.0.cmp(&other.0));
+    let (keys, mut reached) = (Vec::from_iter(changes.iter().map(|(key, _)| key)), 0);
+    let result = tree.update(store, (SORTED, &keys), |position, value| {
+        let (key, new) = changes[position].clone();
+        let found = sorted.binary_search_by(|(other, _)| other.cmp(&key));
+        let at = found.map_or_else(|at| at..at, |at| at..at + 1);
+        let old = sorted.splice(at, new.clone().map(|new| (key, new))).next();
+        assert_eq!(std::mem::replace(value, new.map(Into::into)), old.map(|(_, old)| old.into()));
+        reached += 1;
+    });
+    assert_eq!(result.is_ok(), reached == keys.len());
+    result
 }
 
 /// Takes a step, and repeats it after the loads that it has asked for. Returns whether it has ended.
@@ -218,7 +253,7 @@ proptest! {
         let mut store = Store::new(2, 128);
         store.request(|tree, store| {
             for (key, value) in &elements {
-                tree.put(store, SORTED, (key, value)).unwrap();
+                tree.set(store, key, Some(value)).unwrap();
             }
         });
         let mut page = pick.get(&Vec::from_iter(store.pages.values())).1.to_vec();
@@ -243,7 +278,7 @@ proptest! {
 #[test]
 fn keys_that_refill_a_gap_are_found_after_merges() {
     let put = |tree: &mut Tree, store: &mut Store, keys: Range<u8>| {
-        keys.for_each(|key| drop(tree.put(store, SORTED, (&[key], &[key; 100]))));
+        keys.for_each(|key| drop(tree.set(store, &[key], Some(&[key; 100]))));
     };
     for start in 0..60 {
         Store::new(1, 256).request(|tree, store| {

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_core::ring::{BucketName, Clears, Partition};
+use kvasir_core::ring::{BucketName, Clears, DATABASES, Partition, accounted_bucket};
 use kvasir_core::version::Record;
-use kvasir_storage::Change;
+use kvasir_storage::{Change, SweepEntry};
 
 use crate::replica::{LocalError, Replica};
 
@@ -46,7 +46,7 @@ pub async fn run(replica: Arc<Replica>) {
 async fn purge(
     replica: &Replica,
     partition: Partition,
-    clears: &Clears,
+    clears: &Arc<Clears>,
     purged_epoch: u64,
 ) -> Result<u64, LocalError> {
     let buckets = replica.usage().with_counters(partition, |counters| {
@@ -60,12 +60,18 @@ async fn purge(
             .chain(possibly_present.map(|(name, _)| name));
         Vec::from_iter(all.map(BucketName::as_bytes).map(Bytes::copy_from_slice))
     });
-    let mut erased = 0;
-    for bucket in buckets.into_iter().flatten() {
-        let current = clears.incarnation(&bucket);
-        let erase = move |record: &[u8]| match Record::incarnation(record) {
-            Some(incarnation) if incarnation < current => Change::Erase,
-            _ => Change::Keep,
+    let (mut buckets, mut erased) = (buckets.unwrap_or_default(), 0);
+    // The pages of databases are in the bucket with the empty name.
+    let is_database = |bucket: &Bytes| DATABASES.iter().any(|name| name == bucket);
+    buckets.extend(buckets.iter().any(is_database).then(Bytes::new));
+    for bucket in buckets {
+        let clears = clears.clone();
+        let erase = move |entry: &SweepEntry<'_>| {
+            let current = clears.incarnation(accounted_bucket(entry.key.bucket(), entry.key.key()));
+            match Record::incarnation(entry.value) {
+                Some(incarnation) if incarnation < current => Change::Erase,
+                _ => Change::Keep,
+            }
         };
         erased += replica.sweep((partition, Some(bucket)), u64::MAX, erase).await?;
     }

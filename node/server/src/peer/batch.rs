@@ -7,6 +7,7 @@ use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 use kvasir_core::ring::Durability;
+use kvasir_core::ring::accounted_bucket;
 use kvasir_core::ring::document::check::MAX_REPLICATION;
 use kvasir_core::version::{Ballot, Digest};
 use kvasir_storage::TableKey;
@@ -202,7 +203,7 @@ impl Operation {
 pub(super) fn check(items: &[BatchItem]) -> Result<(), BodyError> {
     check_length("keys", items, BATCH_KEYS_MAX)?;
     for BatchItem { key, operation, .. } in items {
-        check_length("bucket", key.bucket(), BUCKET_MAX_BYTES)?;
+        check_length("bucket", accounted_bucket(key.bucket(), key.key()), BUCKET_MAX_BYTES)?;
         check_length("key", key.key(), KEY_MAX_BYTES)?;
         if let Operation::Relay { others, .. } = operation {
             check_length("owners", others, RELAY_MAX)?;

@@ -15,6 +15,7 @@ use kvasir_core::limits::{BUCKET_MAX_BYTES, KEY_MAX_BYTES};
 use kvasir_core::list::ListPosition;
 use kvasir_core::list::name::NAME_MAX_BYTES;
 use kvasir_core::merkle::{BITS_MAX, Known, Subtree};
+use kvasir_core::ring::accounted_bucket;
 
 use kvasir_core::ring::{DocumentHash, Durability, LevelSupport, Partition};
 use kvasir_core::usage::{UsageQuery, UsageReport};
@@ -129,6 +130,17 @@ pub enum Request {
     Hold,
     /// Merge and sync the records of a shard's leader.
     Store(StoreFrame),
+    /// Read small records for a shard's leader.
+    Load(LoadFrame),
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoadFrame {
+    /// The cluster document that the owner must have.
+    pub epoch: u64,
+    pub document: DocumentHash,
+    /// Encoded table keys.
+    pub keys: Vec<Bytes>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -285,6 +297,9 @@ pub enum Reply {
     },
     /// Present if the replying node leads the journal.
     Backlog(Option<kvasir_shard::Backlog>),
+    /// The reply to [`Request::Load`]. A record is empty if there is none, and `None` if it needs an
+    /// ordinary read.
+    Loaded(Vec<Option<Bytes>>),
 }
 
 impl From<Result<Option<Outranked>, Refusal>> for WriteAck {
@@ -350,7 +365,11 @@ impl Request {
             // It is cheap, and a clear would take a refusal for silence and not wait for the pops.
             Self::PopReport { .. } => None,
             // The members of a shard bound these themselves, and every write waits for them.
-            Self::Shard { .. } | Self::Heartbeat(_) | Self::Hold | Self::Store(_) => None,
+            Self::Shard { .. }
+            | Self::Heartbeat(_)
+            | Self::Hold
+            | Self::Store(_)
+            | Self::Load(_) => None,
             _ => Some(WorkKind::Replica),
         }
     }
@@ -374,6 +393,7 @@ impl Request {
                 | Self::Time
                 | Self::MoveReport
                 | Self::Inspect(_)
+                | Self::Load(_)
         )
     }
 
@@ -406,6 +426,7 @@ impl Request {
             Self::Heartbeat(_) => "heartbeat",
             Self::Hold => "hold",
             Self::Store(_) => "store",
+            Self::Load(_) => "load",
             _ => "retired",
         }
     }
@@ -427,7 +448,7 @@ impl Request {
             Self::Apply { bucket, key, .. }
             | Self::Read { bucket, key }
             | Self::Inspect(Inspection::Replica { bucket, key }) => {
-                check_length("bucket", bucket, BUCKET_MAX_BYTES)?;
+                check_length("bucket", accounted_bucket(bucket, key), BUCKET_MAX_BYTES)?;
                 check_length("key", key, KEY_MAX_BYTES)?;
             }
             Self::PopReport { bucket } => check_length("bucket", bucket, BUCKET_MAX_BYTES)?,

@@ -47,8 +47,8 @@ pub use inspection::Inspection;
 pub use link::PeerReply;
 pub use listener::{ListenerLimits, PeerListener};
 pub use message::{
-    PopReport, Refusal, Reply, Request, Retired, Scan, ScanPage, ScriptRequest, StoreFrame,
-    WriteAck,
+    LoadFrame, PopReport, Refusal, Reply, Request, Retired, Scan, ScanPage, ScriptRequest,
+    StoreFrame, WriteAck,
 };
 pub use parts::Replies;
 pub use pool::Peers;

@@ -31,13 +31,13 @@ use crate::coordinator::{Worker, WorkerState};
 use crate::edge::http::stats::HttpStats;
 use crate::peer::{
     BatchItem, Delta, Hello, Inspection, Operation, PeerHandler, Refusal, Replies, Reply, Request,
-    RequestHead, Route, Scan, ScriptRequest, StoreFrame,
+    RequestHead, Route, Scan, ScriptRequest,
 };
 use crate::planted::{Bug, is_planted};
 use crate::pubsub::Hub;
 use crate::replica::{ClusterView, EntryGuard, MoveTracker, ReclaimOwner, ReplicaRole, moving};
 use crate::shard::signs_of_life::HOLD;
-use crate::shard::{ShardHandle, owners};
+use crate::shard::{ShardHandle, loading, owners};
 
 /// How long a request waits for this node to receive the sender's newer cluster document.
 const DOCUMENT_WAIT: Duration = Duration::from_millis(500);
@@ -149,7 +149,14 @@ impl PeerService {
             Request::Hold => {
                 tokio::time::sleep(HOLD).map(|()| Ok(Reply::Backlog(self.shard.backlog()))).await
             }
-            Request::Store(frame) => self.store(from, frame).await,
+            Request::Store(frame) => {
+                let (replica, views) = (&self.worker.replica, &self.worker.views);
+                self.serve_leader(from, frame.epoch, owners::serve(replica, views, frame)).await
+            }
+            Request::Load(frame) => {
+                let (replica, views) = (&self.worker.replica, &self.worker.views);
+                self.serve_leader(from, frame.epoch, loading::serve(replica, views, frame)).await
+            }
             Request::Changed(keys) => {
                 self.worker.watches.wake(&keys);
                 Ok(Reply::Applied)
@@ -177,12 +184,17 @@ impl PeerService {
         }
     }
 
-    async fn store(&self, from: NodeId, frame: StoreFrame) -> Result<Reply, Refusal> {
-        let WorkerState { views, replica, .. } = &**self.worker;
-        self.fetch_document(from, frame.epoch);
-        views.wait_for_epoch(frame.epoch, Instant::now() + DOCUMENT_WAIT).await;
+    /// Serves a shard's leader, once this node has its document.
+    async fn serve_leader(
+        &self,
+        from: NodeId,
+        epoch: u64,
+        serve: impl Future<Output = Result<Reply, Refusal>>,
+    ) -> Result<Reply, Refusal> {
+        self.fetch_document(from, epoch);
+        self.worker.views.wait_for_epoch(epoch, Instant::now() + DOCUMENT_WAIT).await;
         self.check_member(from)?;
-        owners::serve(replica, views, frame).await
+        serve.await
     }
 
     /// Serves a request for one key as a batch of one.

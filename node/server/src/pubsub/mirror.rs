@@ -6,8 +6,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use crate::glob::Matcher;
 use crate::peer::pubsub::{Topic, TopicChanges, Version};
+use kvasir_core::glob::Matcher;
 
 /// How long a mirror is valid, counted from the start of its fetch. This bounds the effect of a
 /// lost invalidation.

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::mailbox::Mailbox;
-use crate::glob::is_match;
 use crate::peer::pubsub::{Topic, TopicChanges, Version};
+use kvasir_core::glob::is_match;
 
 /// Limit on all subscriptions (about 200,000 short ones), so that all topics fit in one frame.
 const BYTES_MAX: usize = 32 << 20;

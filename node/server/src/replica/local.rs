@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use kvasir_core::cluster_time::LEAD_MAX_MS;
-use kvasir_core::ring::{Clears, Document, Durability, RestoreLocks};
+use kvasir_core::ring::{Clears, Document, Durability, RestoreLocks, accounted_bucket};
 use kvasir_core::version::{DotAllocator, HybridClock, Outranked, Record, SiblingSet, Timestamp};
 use kvasir_storage::{Applied, Change, Edit, Store, TableKey, Ticket, WriteError};
 
@@ -155,9 +155,14 @@ impl Replica {
         if is_planted(Bug::ShowCleared) { 0 } else { self.clears.load().incarnation(bucket) }
     }
 
+    /// Like [`Self::incarnation`] for the bucket of a key, or the database of a page.
+    pub fn incarnation_of(&self, key: &TableKey) -> u64 {
+        self.incarnation(accounted_bucket(key.bucket(), key.key()))
+    }
+
     /// Whether a record is from before the last clear of its bucket.
     pub fn is_cleared(&self, key: &TableKey, record: &[u8]) -> bool {
-        let current = self.incarnation(key.bucket());
+        let current = self.incarnation_of(key);
         current > 0 && Record::incarnation(record).is_some_and(|stored| stored < current)
     }
 
@@ -375,11 +380,8 @@ impl Replica {
         durability: Durability,
         make_result: impl FnOnce(&SiblingSet, &SiblingSet, bool) -> T + Send + 'static,
     ) -> Ticket<UpdateResult<T>> {
-        let delta = if delta.incarnation() < self.incarnation(key.bucket()) {
-            SiblingSet::new()
-        } else {
-            delta
-        };
+        let delta =
+            if delta.incarnation() < self.incarnation_of(key) { SiblingSet::new() } else { delta };
         self.observe(&delta);
         // Only values with a TTL can have been freed, so read the clock only if there is one.
         let expires = delta.siblings().unnamed().any(|(_, sibling)| sibling.expires_ms.is_some());

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes};
 use kvasir_core::collection::Collection;
 use kvasir_core::redis::{IndexCache, RedisKey};
-use kvasir_core::version::{CodecError, Record, SiblingSet};
+use kvasir_core::version::{CodecError, Record, SiblingSet, Versioned};
 use kvasir_storage::{ReadError, Stored, TableKey};
 
 use super::cached::CachedKey;
@@ -60,6 +60,12 @@ impl LocalRecord {
     pub fn compared_bytes(&self) -> Result<&[u8], CodecError> {
         let Some(Stored { bytes, .. }) = &self.stored else { return Ok(&[]) };
         Record::compared_bytes(bytes).map_or_else(|| Record::decode(bytes).map(|_| &bytes[..]), Ok)
+    }
+
+    /// Returns the record if a leader has written it, or nothing if there is none.
+    pub fn into_versioned(self) -> Option<Bytes> {
+        let Some(Stored { bytes, decoded }) = self.stored else { return Some(Bytes::new()) };
+        (decoded.is_none() && Versioned::rank(&bytes).is_some()).then_some(bytes)
     }
 
     /// Of an ordinary record, only the header is checked.

@@ -58,9 +58,9 @@ pub use move_stats::MoveMetrics;
 pub use moving::MoveTracker;
 pub use observer::Observers;
 pub use reclaim::ReclaimOwner;
-pub use sweep::{SWEEP_RETRY, sweep_pause};
+pub use sweep::{SWEEP_RETRY, SWEEP_STEP, sweep_pause};
 pub use unhinted::UnhintedWrites;
-pub use usage::UsageTracker;
+pub use usage::{UsageTracker, key_range};
 pub use view::{
     ClusterView, EntryGuard, EntryMismatch, FormedCluster, MemberInfo, ReplicaRole, SharedView,
 };

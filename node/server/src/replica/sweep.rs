@@ -11,7 +11,7 @@ use super::local::Replica;
 use super::usage::key_range;
 
 /// Maximum records and bytes per step. Limited because client reads wait for the same threads.
-pub(super) const SWEEP_STEP: (usize, usize) = (4_096, 4 << 20);
+pub const SWEEP_STEP: (usize, usize) = (4_096, 4 << 20);
 /// Pause after a step that the store interrupted before its first record.
 pub const SWEEP_RETRY: Duration = Duration::from_millis(20);
 
@@ -32,9 +32,9 @@ struct ChangeSweeper<F> {
     bytes: (u64, u64),
 }
 
-impl<F: Fn(&[u8]) -> Change + Send + 'static> Sweeper for ChangeSweeper<F> {
+impl<F: Fn(&SweepEntry<'_>) -> Change + Send + 'static> Sweeper for ChangeSweeper<F> {
     fn visit(&mut self, entry: &SweepEntry<'_>) -> Result<(), Interrupted> {
-        match (self.change)(entry.value) {
+        match (self.change)(entry) {
             Change::Keep => self.bytes.0 += entry.bytes(),
             change => {
                 self.changed += u64::from(entry.replace(change)?);
@@ -55,7 +55,7 @@ impl Replica {
         &self,
         (partition, bucket): (Partition, Option<Bytes>),
         rate: u64,
-        change: impl Fn(&[u8]) -> Change + Send + 'static,
+        change: impl Fn(&SweepEntry<'_>) -> Change + Send + 'static,
     ) -> Result<u64, LocalError> {
         let (store, (mut from, end)) = (self.store(), key_range(partition));
         let mut sweeper = ChangeSweeper { change, changed: 0, bytes: (0, 0) };

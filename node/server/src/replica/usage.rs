@@ -7,6 +7,7 @@
 use std::sync::{Mutex, MutexGuard, PoisonError, RwLock};
 
 use kvasir_core::ring::Partition;
+use kvasir_core::ring::accounted_bucket;
 use kvasir_core::usage::Counters;
 use kvasir_core::usage::RecordSummary;
 use kvasir_core::version::Record;
@@ -61,6 +62,20 @@ impl Default for UsageTracker {
             cells: RwLock::new(cells([Counters::partial()])),
             largest: LargestRecords::default(),
         }
+    }
+}
+
+/// Of the bucket with the empty name, only pages hold users' data.
+fn count(
+    counters: &mut Counters,
+    key: &TableKey,
+    (summary, bytes): (RecordSummary, usize),
+    sign: i64,
+) {
+    match (key.bucket(), accounted_bucket(key.bucket(), key.key())) {
+        (_, []) => {}
+        ([], database) => counters.add_page(database, summary, bytes, sign),
+        (bucket, _) => counters.add(bucket, summary, bytes, sign),
     }
 }
 
@@ -140,15 +155,9 @@ impl UsageTracker {
             let chunk = store.scan(&snapshot, &from, end.as_ref(), CHUNK.0, CHUNK.1).await?;
             let next = self.with_cell(partition, |cell| {
                 cell.recounting.then_some(())?;
-                for (key, record) in
-                    chunk.entries.iter().filter(|(key, _)| !key.bucket().is_empty())
-                {
-                    cell.counters.add(
-                        key.bucket(),
-                        RecordSummary::from_record(record),
-                        key.as_bytes().len() + record.len(),
-                        1,
-                    );
+                for (key, record) in &chunk.entries {
+                    let bytes = key.as_bytes().len() + record.len();
+                    count(&mut cell.counters, key, (RecordSummary::from_record(record), bytes), 1);
                 }
                 if chunk.next.is_none() {
                     cell.counters.mark_complete();
@@ -161,11 +170,11 @@ impl UsageTracker {
     }
 
     pub(super) fn changed(&self, key: &TableKey, old: Option<&[u8]>, new: Option<&[u8]>) {
-        // The bucket with the empty name holds no user's data.
-        if key.bucket().is_empty() {
+        if !key.bucket().is_empty() {
+            self.largest.changed(key, old, new);
+        } else if accounted_bucket(b"", key.key()).is_empty() {
             return;
         }
-        self.largest.changed(key, old, new);
         let describe = |record| {
             (
                 RecordSummary::from_record(record),
@@ -180,7 +189,7 @@ impl UsageTracker {
                 for ((summary, bytes), sign) in
                     [new.zip(Some(1)), old.zip(Some(-1))].into_iter().flatten()
                 {
-                    cell.counters.add(key.bucket(), summary, bytes, sign);
+                    count(&mut cell.counters, key, (summary, bytes), sign);
                 }
             });
         }

@@ -17,7 +17,7 @@ impl Replica {
         durability: Durability,
     ) -> Option<Ticket<Result<Applied<bool>, WriteError>>> {
         let rank = Versioned::rank(&record)?;
-        let is_cleared = rank.0 < self.incarnation(key.bucket());
+        let is_cleared = rank.0 < self.incarnation_of(key);
         let generation = self.generation().clone();
         Some(self.store().update(key, durability, move |old| {
             let is_newer = match old.map(|old| (Versioned::rank(old), old)) {

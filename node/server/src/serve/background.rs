@@ -15,8 +15,10 @@ use crate::background::{
     AntiEntropy, HintedHandoff, PartitionStreamer, ReclaimTask, TreeScrub, notify, purge, recount,
 };
 use crate::coordinator;
+use crate::edge::redis::lua::serial_scripts;
 use crate::peer::Peers;
 use crate::pubsub::Broker;
+use crate::shard::SweepPace;
 use crate::shard::driver::ShardTask;
 use crate::shard::signs_of_life::send_heartbeats;
 use crate::shared::NodeContext;
@@ -77,7 +79,7 @@ pub(super) fn start_shard(
     world: &World,
     coordinator: &coordinator::Worker,
 ) -> Option<JoinHandle<()>> {
-    let (config, identity) = (&shared.config, shared.identity);
+    let (config, identity, clock) = (&shared.config, shared.identity, world.clock.clone());
     // A promise must also fit a full disk.
     let volume = shared.replica.disk_reserve().volume().cloned();
     let disk = volume.map_or_else(|| world.disk.clone(), |volume| Arc::new(volume) as _);
@@ -94,7 +96,10 @@ pub(super) fn start_shard(
         limits: Limits {
             cache_bytes: config.redis.collection_cache_bytes(),
             value_max_bytes: config.redis_value_max_bytes().bytes(),
+            page_bytes: config.redis.page_bytes.bytes(),
         },
+        scripts: serial_scripts(shared.redis_stats.clone(), move || clock.thread_cpu_time()),
+        sweep_pace: SweepPace { pause: config.reclaim.pause.0, rate: config.reclaim.rate.0 },
         drain: shared.drain.clone(),
     };
     Some(spawn_local(task.run()))

@@ -8,21 +8,26 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::LocalBoxFuture;
+use kvasir_commands::Scripts;
 use kvasir_core::id::NodeId;
 use kvasir_journal::effects::SenderId;
 use kvasir_journal::{Journal, Write};
 use kvasir_shard::{Limits, Member, Message, TICK_MS};
-use tokio::sync::watch;
-use tokio::task::spawn_local;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{spawn_local, yield_now};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::handle::{Client, Input, ShardHandle, ShardInbox};
 use super::host::{JournalPlace, NodeHost};
 use super::journal::JournalDisk;
+use super::loading::FRAME_KEYS;
 use super::owners::{OwnerHealth, Owners, room_bytes};
+use super::removal::{QUEUED_ROOTS_MAX, remove_pages};
 use super::signs_of_life::watch_leader;
+use super::sweeper::{SweepPace, Sweeper};
 use crate::coordinator::Worker;
 use crate::peer::Request;
 use crate::replica::{ClusterView, FormedCluster};
@@ -44,6 +49,8 @@ pub struct ShardTask {
     pub files: SmallFiles,
     pub sender: SenderId,
     pub limits: Limits,
+    pub scripts: Scripts,
+    pub sweep_pace: SweepPace,
     /// Turns true when the node stops.
     pub drain: watch::Receiver<bool>,
 }
@@ -57,6 +64,8 @@ enum DiskResult {
 struct Driver {
     member: Member<Client>,
     owners: Owners,
+    scripts: Rc<Scripts>,
+    dead_roots: mpsc::Sender<Bytes>,
     disk: Rc<JournalDisk>,
     started: Instant,
     view: Arc<ClusterView>,
@@ -82,7 +91,18 @@ impl ShardTask {
         let place = JournalPlace::new(&view, &formed.ring);
         let routing = place.routing(&view, &formed.ring, false);
         let watching = watch_leader(handle.clone(), views.clone(), worker.peers.clone());
+        let ((dead_roots, queue), pace) = (mpsc::channel(QUEUED_ROOTS_MAX), self.sweep_pace);
+        spawn_local(remove_pages(handle.clone(), queue));
+        let sweeper = Sweeper {
+            worker: worker.clone(),
+            handle: handle.clone(),
+            dead_roots: dead_roots.clone(),
+            pace,
+        };
+        spawn_local(sweeper.run());
         let mut driver = Driver {
+            scripts: Rc::new(self.scripts),
+            dead_roots,
             acceptors: routing.acceptors.writers().to_vec(),
             member: Member::new(self.sender, promise, self.limits, routing, 0),
             disk: Rc::new(JournalDisk { replica: worker.replica.clone(), views, files }),
@@ -100,19 +120,22 @@ impl ShardTask {
         };
         let (mut tick, mut arrived) = (interval(Duration::from_millis(TICK_MS)), Vec::new());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        let turns = poll_fn(|cx| {
-            loop {
+        spawn_local(watching);
+        let mut is_busy = false;
+        loop {
+            let next_turn = poll_fn(|cx| {
                 let is_tick = tick.poll_tick(cx).is_ready();
                 let has_disk_result = driver.poll_disk(cx);
                 let has_inputs = inputs.poll_recv_many(cx, &mut arrived, INPUTS_MAX).is_ready();
-                if !(is_tick || has_disk_result || has_inputs) {
-                    return Poll::<()>::Pending;
-                }
-                driver.turn(&mut arrived, is_tick);
+                let is_due = is_tick || has_disk_result || has_inputs || is_busy;
+                if is_due { Poll::Ready(is_tick) } else { Poll::Pending }
+            });
+            let is_tick = next_turn.await;
+            is_busy = driver.turn(&mut arrived, is_tick);
+            if is_busy {
+                yield_now().await;
             }
-        });
-        spawn_local(watching);
-        turns.await;
+        }
     }
 }
 
@@ -122,13 +145,15 @@ impl Driver {
     }
 
     /// Votes count only under the view of after a request's arrival, so the view is read last.
-    fn turn(&mut self, inputs: &mut Vec<Input>, is_tick: bool) {
+    /// Returns whether the leader has used up the turn.
+    fn turn(&mut self, inputs: &mut Vec<Input>, is_tick: bool) -> bool {
         self.refresh_view();
         let (formed, health) = (self.formed.clone(), self.owners.health.clone());
-        let replica = &self.disk.replica;
+        let (replica, scripts) = (&self.disk.replica, self.scripts.clone());
         let host = NodeHost {
             ring: &formed.ring,
             health: &health,
+            scripts: &scripts,
             now_ms: self.now_ms(),
             time_ms: replica.now_ms(),
             generation: replica.generation().current(),
@@ -139,16 +164,24 @@ impl Driver {
         // A client may have left.
         out.answers.drain(..).for_each(|(client, answer)| drop(client.send(answer)));
         self.writes.append(&mut out.writes);
-        for load in out.loads.drain(..) {
-            spawn_local(self.owners.clone().load(load));
+        for loads in std::mem::take(&mut out.loads).chunks(FRAME_KEYS) {
+            spawn_local(self.owners.clone().load(
+                loads.to_vec(),
+                self.view.clone(),
+                formed.clone(),
+            ));
         }
+        // The sweeper finds those that do not fit.
+        out.dead_roots.drain(..).for_each(|root| drop(self.dead_roots.try_send(root)));
         for store in out.stores.drain(..) {
             spawn_local(self.owners.clone().store(store, self.view.clone(), formed.clone()));
         }
+        let is_busy = out.is_busy;
         self.start_disk_job();
         if is_tick {
             self.tick();
         }
+        is_busy
     }
 
     fn take(&mut self, input: Input, host: &NodeHost<'_>) {
@@ -163,7 +196,9 @@ impl Driver {
             }
             Input::ConnectionLost(node) => self.member.lost(node, host.now_ms),
             Input::NoLeaderAnswers => self.member.find_leader(host.now_ms),
-            Input::Loaded(load, record) => self.member.loaded(&load, record, host),
+            Input::Loaded(all) => {
+                all.into_iter().for_each(|(load, record)| self.member.loaded(&load, record, host))
+            }
             Input::Stored { ticket, changes, is_stored } => {
                 for change in changes {
                     let key = change.key.clone();

@@ -1,6 +1,6 @@
 //! How the node's threads reach its member of the shard.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -28,7 +28,7 @@ pub(super) enum Input {
     Messages { from: NodeId, messages: Vec<Message>, bytes: usize },
     ConnectionLost(NodeId),
     NoLeaderAnswers,
-    Loaded(Load, Result<Bytes, String>),
+    Loaded(Vec<(Load, Result<Bytes, String>)>),
     Stored { ticket: Ticket, changes: Vec<Change>, is_stored: bool },
 }
 
@@ -44,7 +44,18 @@ pub(super) struct Published {
     pub report: Option<(NodeId, Backlog, Instant)>,
 }
 
+/// What this node has done to free space.
+#[derive(Default)]
+pub struct Cleanup {
+    /// The roots whose pages it has yet to remove.
+    pub dead_roots: AtomicU64,
+    /// The expired keys and the dead roots that its sweeper has found.
+    pub swept_keys: AtomicU64,
+    pub swept_roots: AtomicU64,
+}
+
 struct Shared {
+    cleanup: Cleanup,
     inputs: mpsc::UnboundedSender<Input>,
     inbox: Mutex<Option<ShardInbox>>,
     queued_bytes: AtomicUsize,
@@ -69,6 +80,7 @@ impl ShardHandle {
     pub fn new(promise: Ballot) -> Self {
         let (sender, inputs) = mpsc::unbounded_channel();
         Self(Arc::new(Shared {
+            cleanup: Cleanup::default(),
             inputs: sender,
             inbox: Mutex::new(Some(ShardInbox { inputs, promise })),
             queued_bytes: AtomicUsize::new(0),
@@ -113,6 +125,10 @@ impl ShardHandle {
     pub(super) fn send(&self, input: Input) {
         // The member ends only with the node.
         _ = self.0.inputs.send(input);
+    }
+
+    pub fn cleanup(&self) -> &Cleanup {
+        &self.0.cleanup
     }
 
     pub fn status(&self) -> Status {

@@ -2,6 +2,7 @@
 
 use std::cell::RefCell;
 
+use kvasir_commands::Scripts;
 use kvasir_core::ring::{DATABASES, JOURNAL_KEY, Partition, Ring};
 use kvasir_journal::{Acceptors, Standing};
 use kvasir_shard::{JournalRouting, Key, Refusal};
@@ -18,13 +19,14 @@ const REMOTE_SILENCE_MS: u64 = 300;
 pub(super) struct NodeHost<'a> {
     pub ring: &'a Ring,
     pub health: &'a RefCell<OwnerHealth>,
+    pub scripts: &'a Scripts,
     pub now_ms: u64,
     pub time_ms: u64,
     pub generation: u64,
 }
 
 pub(super) fn bucket(key: &Key) -> &'static [u8] {
-    DATABASES[usize::from(key.database)].as_bytes()
+    if key.is_page() { b"" } else { DATABASES[usize::from(key.database)].as_bytes() }
 }
 
 impl kvasir_shard::Host for NodeHost<'_> {
@@ -46,6 +48,14 @@ impl kvasir_shard::Host for NodeHost<'_> {
 
     fn incarnation(&self, database: u8) -> u64 {
         self.ring.document().clears.incarnation(DATABASES[usize::from(database)].as_bytes())
+    }
+
+    fn name_seed(&self) -> u64 {
+        self.ring.document().seed
+    }
+
+    fn scripts(&self) -> &Scripts {
+        self.scripts
     }
 
     fn check_store(&self, key: &Key, room_bytes: u64) -> Result<(), Refusal> {

@@ -5,15 +5,20 @@
 //!
 //! - `host` answers its questions from the cluster view.
 //! - `journal` writes its journal and its promise.
-//! - `owners` loads and stores records at a majority of their owners, and serves such stores.
+//! - `owners` stores records at a majority of their owners, and `loading` reads them there.
+//! - `removal` has the pages of dead trees deleted, and `sweeper` finds those and expired keys.
 //! - `signs_of_life` sends its heartbeats, and notices a closed connection to the leader.
 
 pub mod driver;
 mod handle;
 mod host;
 mod journal;
+pub mod loading;
 pub mod owners;
+mod removal;
 pub mod signs_of_life;
+mod sweeper;
 
-pub use handle::{ShardHandle, ShardInbox};
+pub use handle::{Cleanup, ShardHandle, ShardInbox};
 pub use journal::load_promise;
+pub use sweeper::SweepPace;

@@ -1,4 +1,4 @@
-//! Loads and stores the leader's records at a majority of their owners.
+//! Stores the leader's records at a majority of their owners.
 //!
 //! A store goes to each owner in a few large frames. It is valid under one cluster document, so an
 //! owner with another refuses it, and the leader sends it again. Fallback replicas are not used.
@@ -14,9 +14,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use kvasir_core::id::NodeId;
 use kvasir_core::ring::{JOURNAL_KEY, Partition, Ring};
-use kvasir_core::version::{Form, SiblingSet, Version, Versioned};
 use kvasir_journal::Acceptors;
-use kvasir_shard::{Change, Key, Load, Store};
+use kvasir_shard::{Change, Key, Store};
 use kvasir_storage::{Durability, TableKey};
 use smallvec::SmallVec;
 use tokio::time::Instant;
@@ -27,7 +26,6 @@ use crate::coordinator::Worker;
 use crate::peer::{Refusal, Reply, Request, StoreFrame};
 use crate::replica::{ClusterView, FormedCluster, Replica, ReplicaRole, SharedView};
 
-const LOAD_TIMEOUT: Duration = Duration::from_millis(1_500);
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A frame takes no further record once it has this size.
 const FRAME_BYTES: usize = 256 << 10;
@@ -94,7 +92,7 @@ impl OwnerHealth {
         }
     }
 
-    fn owners(&mut self, ring: &Ring, partition: Partition) -> Rc<Acceptors> {
+    pub fn owners(&mut self, ring: &Ring, partition: Partition) -> Rc<Acceptors> {
         if self.owners.0 != ring.epoch() {
             self.owners = (ring.epoch(), BTreeMap::new());
         }
@@ -119,30 +117,7 @@ pub(super) struct Owners {
     pub health: Rc<RefCell<OwnerHealth>>,
 }
 
-/// Returns a key's record as the leader keeps it. A bucket may have got plain values before it was
-/// declared. They rank below all versions.
-fn to_record(set: &SiblingSet) -> Bytes {
-    let plain = || {
-        let (_, top) = set.top().filter(|_| set.form() == Form::Merging)?;
-        Some(Versioned {
-            incarnation: set.incarnation(),
-            version: Version { epoch: 0, counter: 1 },
-            written_ms: top.timestamp.millis(),
-            deadline_ms: top.expires_ms,
-            value: top.payload.value().cloned(),
-        })
-    };
-    set.versioned().or_else(plain).map(|record| record.encode_record()).unwrap_or_default()
-}
-
 impl Owners {
-    pub async fn load(self, load: Load) {
-        let deadline = Instant::now() + LOAD_TIMEOUT;
-        let set = self.worker.read_majority(bucket(&load.key), &load.key.name, deadline).await;
-        let record = set.map(|set| to_record(&set)).map_err(|error| error.to_string());
-        self.handle.send(Input::Loaded(load, record));
-    }
-
     pub async fn store(self, store: Store, view: Arc<ClusterView>, formed: Arc<FormedCluster>) {
         let (Store { changes, generation, ticket }, ring) = (store, &formed.ring);
         let place = |change: Change| {

@@ -2,25 +2,75 @@
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvasir_commands::{Entry, Keyspace, Stamp};
-use kvasir_core::version::{Version, Versioned};
+use kvasir_commands::{Entry, Keyspace, Missing, Stamp};
+use kvasir_core::version::{RedisType, Version, Versioned};
 use kvasir_journal::planted::{Bug, is_planted};
+use kvasir_pages::{PageChange, Splice};
 use smallvec::SmallVec;
 
 use super::cache::Cache;
+use super::inheritance::encode_splice;
 use crate::host::{Change, Host, Key};
 use crate::message::Refusal;
 
 /// What one request may add to the journal.
-pub(super) const CHANGES_MAX_BYTES: usize = 32 << 20;
+pub(super) const JOURNALED_MAX_BYTES: usize = 32 << 20;
 /// Until it is flushed, a change is in the log and in a table, both in the journal and by itself.
 /// A rewrite of the journal adds another copy.
 pub(super) const DISK_COPIES: u64 = 5;
 pub(super) const SMALL_BYTES: usize = 16 << 10;
 /// What a change takes there, apart from its key and value.
 const CHANGE_BYTES: usize = 40;
+/// What a run may note of the records that it has met, and what each takes apart from its name.
+const NEEDS_MAX_BYTES: usize = 8 << 20;
+const NEED_BYTES: usize = 64;
 /// More changes than this are found through an index.
 const FEW_CHANGES: usize = 8;
+
+/// A new record, and what the journal keeps in its place.
+pub(super) type Recorded = (Change, Option<Bytes>);
+
+struct Written {
+    key: Key,
+    /// A page counts as a string.
+    entry: Option<Entry>,
+    /// Leads from the cached record to this one.
+    splice: Option<Splice>,
+}
+
+/// What a run has read.
+#[derive(Default)]
+pub(super) struct Needs {
+    /// The records that are not cached, with the versions of pages.
+    pub missing: Vec<(Key, Option<Version>)>,
+    /// The others, if it was asked to note them.
+    pub cached: Option<Vec<Key>>,
+    pub lacks_leaf: bool,
+    /// The memory of each list.
+    missing_bytes: usize,
+    cached_bytes: usize,
+}
+
+impl Needs {
+    pub fn new(notes_cached: bool) -> Self {
+        Self { cached: notes_cached.then(Vec::new), ..Self::default() }
+    }
+
+    /// Beyond its limit, it leaves the rest to a later run.
+    fn note_missing(&mut self, key: &Key, version: Option<Version>) {
+        if self.missing_bytes < NEEDS_MAX_BYTES {
+            self.missing_bytes += NEED_BYTES + key.name.len();
+            self.missing.push((key.clone(), version));
+        }
+    }
+
+    fn note_cached(&mut self, key: &Key) {
+        if let Some(cached) = self.cached.as_mut().filter(|_| self.cached_bytes < NEEDS_MAX_BYTES) {
+            self.cached_bytes += NEED_BYTES + key.name.len();
+            cached.push(key.clone());
+        }
+    }
+}
 
 pub(super) struct Draft<'a, H> {
     cache: &'a mut Cache,
@@ -28,119 +78,247 @@ pub(super) struct Draft<'a, H> {
     /// That of the request, if it changes anything.
     version: Version,
     time_ms: u64,
-    changes: SmallVec<(Key, Option<Entry>), 2>,
+    changes: SmallVec<Written, 3>,
     index: Option<HashMap<Key, usize>>,
+    /// The size of the changes in the journal, and as whole records.
+    journaled_bytes: usize,
     bytes: usize,
+    max_bytes: usize,
+    trees: u32,
     /// The last batch with a change that the request has seen.
     pub seen: u64,
+    pub needs: Needs,
+    pub read_ahead: usize,
+    pub dead_roots: Vec<Bytes>,
 }
 
-fn size(key: &Key, entry: Option<&Entry>) -> usize {
-    CHANGE_BYTES + key.name.len() + entry.map_or(0, |entry| entry.value.len())
+pub(super) fn packed(version: Version) -> kvasir_pages::Version {
+    u128::from(version.epoch) << 64 | u128::from(version.counter)
+}
+
+impl Written {
+    /// Returns its size in the journal, and as a whole record.
+    fn sizes(&self) -> (usize, usize) {
+        let value_bytes = self.entry.as_ref().map_or(0, |entry| entry.value.len());
+        let [journaled, whole] =
+            [self.splice.as_ref().map_or(value_bytes, Splice::bytes), value_bytes]
+                .map(|bytes| CHANGE_BYTES + self.key.name.len() + bytes);
+        (journaled, whole)
+    }
+}
+
+fn decode(record: &Bytes) -> Option<Versioned> {
+    let record = Some(record).filter(|record| !record.is_empty())?;
+    Some(Versioned::decode_record(record).expect("the cache has valid records"))
 }
 
 impl<'a, H: Host> Draft<'a, H> {
-    pub fn new(cache: &'a mut Cache, host: &'a H, version: Version, time_ms: u64) -> Self {
-        let changes = SmallVec::new();
-        Self { cache, host, version, time_ms, changes, index: None, bytes: 0, seen: 0 }
+    /// `max_bytes` limits its changes as whole records.
+    pub fn new(
+        cache: &'a mut Cache,
+        host: &'a H,
+        (version, time_ms): (Version, u64),
+        max_bytes: usize,
+    ) -> Self {
+        let (changes, index, needs, dead_roots) = Default::default();
+        let [journaled_bytes, bytes, read_ahead] = [0; 3];
+        Self {
+            cache,
+            host,
+            version,
+            time_ms,
+            changes,
+            index,
+            journaled_bytes,
+            bytes,
+            max_bytes,
+            trees: 0,
+            seen: 0,
+            needs,
+            read_ahead,
+            dead_roots,
+        }
+    }
+
+    /// Returns the limit that its changes exceed. It then drops further ones, and seems empty.
+    pub fn exceeded_bytes(&self) -> Option<usize> {
+        let limits = [(self.journaled_bytes, JOURNALED_MAX_BYTES), (self.bytes, self.max_bytes)];
+        limits.into_iter().find(|(bytes, max_bytes)| bytes > max_bytes).map(|(_, limit)| limit)
+    }
+
+    pub fn changed_keys(&self) -> impl Iterator<Item = &Key> {
+        self.changes.iter().map(|written| &written.key)
     }
 
     fn position(&self, key: &Key) -> Option<usize> {
         match &self.index {
             Some(index) => index.get(key).copied(),
-            None => self.changes.iter().position(|(changed, _)| changed == key),
+            None => self.changes.iter().position(|written| written.key == *key),
         }
     }
 
-    /// Returns the key's record from before the request, unless a clear has removed it.
-    fn committed(&mut self, key: &Key) -> Option<Versioned> {
-        let cached = self.cache.get(key).expect("a request runs once its keys are loaded");
-        self.seen = self.seen.max(cached.batch);
-        let record = Some(&cached.record).filter(|record| !record.is_empty())?;
-        let record = Versioned::decode_record(record).expect("the cache has valid records");
-        (record.incarnation >= self.host.incarnation(key.database)).then_some(record)
-    }
-
-    fn change(&mut self, key: Key, entry: Option<Entry>) {
-        // The request will be refused, so its further values need no memory.
-        if self.bytes > CHANGES_MAX_BYTES {
-            return;
-        }
-        self.bytes += size(&key, entry.as_ref());
-        if let Some(at) = self.position(&key) {
-            let old = std::mem::replace(&mut self.changes[at].1, entry);
-            self.bytes -= size(&key, old.as_ref());
-            return;
-        }
-        if self.changes.len() >= FEW_CHANGES {
-            let known = || self.changes.iter().map(|(key, _)| key.clone()).zip(0..).collect();
-            self.index.get_or_insert_with(known).insert(key.clone(), self.changes.len());
-        }
-        self.changes.push((key, entry));
-    }
-
-    /// Returns the records that the request has changed.
-    pub fn finish(self, backlog_bytes: usize) -> Result<SmallVec<Change, 2>, Refusal> {
-        if self.bytes > CHANGES_MAX_BYTES {
-            return Err(Refusal::WritesTooMuch(CHANGES_MAX_BYTES));
-        }
-        // A small change may use up the room, or a disk would never count as full.
-        let room_bytes = match self.bytes {
-            ..SMALL_BYTES => 1,
-            bytes => DISK_COPIES * (bytes + backlog_bytes) as u64,
+    /// Returns a record from before the request, unless a clear has removed it.
+    fn committed(
+        &mut self,
+        key: &Key,
+        version: Option<Version>,
+    ) -> Result<Option<Versioned>, Missing> {
+        let Some(cached) = self.cache.get(key) else {
+            self.needs.note_missing(key, version);
+            return Err(Missing::Unloaded);
         };
-        let encode = |(key, entry): (Key, Option<Entry>)| {
+        self.seen = self.seen.max(cached.batch);
+        self.needs.note_cached(key);
+        let incarnation = self.host.incarnation(key.cleared_with());
+        Ok(decode(&cached.record).filter(|record| record.incarnation >= incarnation))
+    }
+
+    /// Notes the root of a tree that a key no longer names. The sweeper finds that of an unloaded key.
+    fn abandon_replaced(&mut self, new: &Written, at: Option<usize>) {
+        let old = match at {
+            Some(at) => self.changes[at].entry.clone(),
+            None => self
+                .cache
+                .peek(&new.key)
+                .and_then(|cached| Entry::of_record(decode(&cached.record)?)),
+        };
+        let old = old.filter(|old| old.kind != RedisType::String);
+        self.dead_roots.extend(old.and_then(|old| old.root_unless_in(new.entry.as_ref())));
+    }
+
+    fn change(&mut self, mut new: Written) {
+        if self.exceeded_bytes().is_some() {
+            return;
+        }
+        let at = self.position(&new.key);
+        if !new.key.is_page() && new.splice.is_none() {
+            self.abandon_replaced(&new, at);
+        }
+        if let Some(old) = at.map(|at| &mut self.changes[at]) {
+            let (journaled_bytes, bytes) = old.sizes();
+            self.journaled_bytes -= journaled_bytes;
+            self.bytes -= bytes;
+            new.splice = old.splice.take().zip(new.splice).map(|(mut all, later)| {
+                all.append(&later);
+                all
+            });
+        }
+        let value_bytes = new.entry.as_ref().map_or(0, |entry| entry.value.len());
+        new.splice.take_if(|splice| splice.bytes() >= value_bytes);
+        let (journaled_bytes, bytes) = new.sizes();
+        self.journaled_bytes += journaled_bytes;
+        self.bytes += bytes;
+        if let Some(at) = at {
+            return self.changes[at] = new;
+        } else if self.changes.len() >= FEW_CHANGES {
+            let known = || self.changes.iter().map(|one| one.key.clone()).zip(0..).collect();
+            self.index.get_or_insert_with(known).insert(new.key.clone(), self.changes.len());
+        }
+        self.changes.push(new);
+    }
+
+    /// Returns the records that the request has changed. If it has only removed elements, it needs
+    /// no room on the disks.
+    pub fn finish(
+        self,
+        backlog_bytes: usize,
+        has_added: bool,
+    ) -> Result<SmallVec<Recorded, 3>, Refusal> {
+        // A small change may use up the room, or a disk would never count as full.
+        let room_bytes = match self.journaled_bytes {
+            _ if !has_added => 0,
+            ..SMALL_BYTES => 1,
+            _ => DISK_COPIES * (self.bytes + backlog_bytes) as u64,
+        };
+        let encode = |Written { key, entry, splice }| {
             self.host.check_store(&key, if entry.is_some() { room_bytes } else { 0 })?;
             let record = Versioned {
-                incarnation: self.host.incarnation(key.database),
+                incarnation: self.host.incarnation(key.cleared_with()),
                 version: self.version,
                 written_ms: self.time_ms,
                 deadline_ms: entry.as_ref().and_then(|entry| entry.deadline_ms),
+                kind: entry.as_ref().map_or(RedisType::String, |entry| entry.kind),
                 value: entry.map(|entry| entry.value),
             };
-            Ok(Change { key, record: record.encode_record() })
+            let splice = splice.map(|splice| {
+                let base = self.cache.peek(&key).and_then(|base| Versioned::rank(&base.record));
+                encode_splice(&record, base.expect("a spliced record was read").1, &splice)
+            });
+            Ok((Change { key, record: record.encode_record() }, splice))
         };
         self.changes.into_iter().map(encode).collect()
     }
 }
 
 impl<H: Host> Keyspace for Draft<'_, H> {
-    fn now_ms(&self) -> u64 {
-        self.time_ms
-    }
-
     /// Deletes an expired key, so that no later leader with an earlier time finds it again.
     fn get(&mut self, database: u8, key: &Bytes) -> Option<Entry> {
         let key = Key { database, name: key.clone() };
         let entry = match self.position(&key) {
-            Some(at) => self.changes[at].1.clone()?,
-            // A refused request may read a key whose change it has dropped.
-            None if self.bytes > CHANGES_MAX_BYTES => return None,
-            None => {
-                let Versioned { value, deadline_ms, .. } = self.committed(&key)?;
-                Entry { value: value?, deadline_ms }
-            }
+            _ if self.exceeded_bytes().is_some() => return None,
+            Some(at) => self.changes[at].entry.clone()?,
+            None => Entry::of_record(self.committed(&key, None).ok()??)?,
         };
         let is_expired = entry.deadline_ms.is_some_and(|deadline_ms| deadline_ms < self.time_ms);
         if is_expired && !is_planted(Bug::SilentExpiry) {
-            self.change(key, None);
+            self.change(Written { key, entry: None, splice: None });
         }
         (!is_expired).then_some(entry)
     }
 
-    fn put(&mut self, database: u8, key: &Bytes, entry: Option<Entry>) {
-        self.change(Key { database, name: key.clone() }, entry);
+    fn put(&mut self, database: u8, key: &Bytes, entry: Option<Entry>, splice: Option<Splice>) {
+        self.change(Written { key: Key { database, name: key.clone() }, entry, splice });
     }
 
     /// Reclaim can erase all traces of a key that was set and deleted, but not within a generation.
     fn stamp(&mut self, database: u8, key: &Bytes) -> Stamp {
         self.get(database, key);
         let key = Key { database, name: key.clone() };
-        let version = match self.position(&key).is_some() || self.bytes > CHANGES_MAX_BYTES {
+        let version = match self.position(&key).is_some() || self.exceeded_bytes().is_some() {
             true => Some(self.version),
-            false => self.committed(&key).map(|record| record.version),
+            false => self.committed(&key, None).ok().flatten().map(|record| record.version),
         };
         let version = version.unwrap_or(Version { epoch: 0, counter: self.host.generation() });
         [self.host.incarnation(database), version.epoch, version.counter]
+    }
+
+    fn page(&mut self, name: Bytes, version: Option<u128>) -> Result<Bytes, Missing> {
+        let key = Key::page(name);
+        let version =
+            version.map(|both| Version { epoch: (both >> 64) as u64, counter: both as u64 });
+        let page = match self.position(&key) {
+            Some(at) => self.changes[at].entry.as_ref().map(|entry| entry.value.clone()),
+            None => {
+                let is_named = |page: &Versioned| version.is_none_or(|named| named == page.version);
+                self.committed(&key, version)?.filter(is_named).and_then(|page| page.value)
+            }
+        };
+        page.filter(|_| self.exceeded_bytes().is_none()).ok_or(Missing::Lost)
+    }
+
+    fn put_page(&mut self, name: Bytes, change: PageChange) {
+        let (entry, splice) = match change {
+            PageChange::Put { page, splice } => (Some(Entry::string(page, None)), splice),
+            PageChange::Delete => (None, None),
+        };
+        self.change(Written { key: Key::page(name), entry, splice });
+    }
+
+    fn read_ahead(&mut self) -> usize {
+        self.needs.lacks_leaf = true;
+        self.read_ahead
+    }
+
+    fn is_complete(&self) -> bool {
+        self.needs.missing.is_empty()
+    }
+
+    fn next_tree(&mut self) -> u32 {
+        self.trees += 1;
+        self.trees
+    }
+
+    fn abandon(&mut self, root: Bytes) {
+        self.dead_roots.push(root);
     }
 }

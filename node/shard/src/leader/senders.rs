@@ -39,6 +39,9 @@ pub(super) struct SenderState {
     /// The batch with that floor, if the sender has not confirmed it.
     pub floor_batch: Option<u64>,
     pub receipts: BTreeMap<u64, Receipt>,
+    /// How requests without an effect have ended while the leader was slow, each with the last batch
+    /// that it has seen.
+    pub slow_verdicts: BTreeMap<u64, (Verdict, u64)>,
     held: Vec<HeldReply>,
 }
 
@@ -50,8 +53,18 @@ pub(super) struct Senders {
 
 impl SenderState {
     fn new(id: SenderId) -> Self {
-        let (receipts, held, floor_batch) = Default::default();
-        Self { id, via: id.node, copy: 0, votes: false, floor: 0, floor_batch, receipts, held }
+        let (receipts, slow_verdicts, held, floor_batch) = Default::default();
+        Self {
+            id,
+            via: id.node,
+            copy: 0,
+            votes: false,
+            floor: 0,
+            floor_batch,
+            receipts,
+            slow_verdicts,
+            held,
+        }
     }
 
     /// Drops the receipts below `floor`. `batch` has the floor, unless it is the sender's own.
@@ -60,6 +73,7 @@ impl SenderState {
             return;
         }
         self.floor = floor;
+        self.slow_verdicts.extract_if(..floor, |_, _| true).for_each(drop);
         batch.into_iter().for_each(|batch| pins.add(batch));
         std::mem::replace(&mut self.floor_batch, batch)
             .into_iter()

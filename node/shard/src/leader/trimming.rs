@@ -5,13 +5,16 @@
 //! open one. So an unreachable owner or sender holds only its own effects in the journal, and an
 //! acceptor never looks into a batch.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
+use bytes::Bytes;
 use kvasir_journal::effects::{self, Effect, SenderId};
 use kvasir_journal::planted::{Bug, is_planted};
 
 use super::Leader;
 use super::senders::Receipt;
+use super::storing::PAGE_DELAY_MS;
 use crate::host::{Change, Host, Key};
 
 /// A batch that is still pinned after this long is examined, at most once in this time.
@@ -103,23 +106,24 @@ impl Pins {
         self.first
     }
 
-    /// Returns the old batches that are pinned, and the size of all old ones, if it is time to look.
-    fn overdue(&mut self, now_ms: u64) -> Option<(Vec<u64>, usize)> {
-        let is_old = |since_ms: u64| now_ms >= since_ms + CARRY_AFTER_MS;
+    /// Returns the batches of at least this age, and their size, if it is time to look.
+    fn overdue(&mut self, now_ms: u64, age_ms: u64) -> Option<(Range<u64>, usize)> {
         let sealed = self.batches.range(..self.batches.len() - 1);
-        let old = sealed.zip(self.first..).take_while(|(batch, _)| is_old(batch.sealed_ms));
-        let bytes = old.clone().map(|(batch, _)| batch.body_bytes).sum();
-        if bytes == 0 || !is_old(self.examined_ms) {
+        let old = sealed.take_while(|batch| now_ms >= batch.sealed_ms + age_ms);
+        let bytes = old.clone().map(|batch| batch.body_bytes).sum();
+        if bytes == 0 || now_ms < self.examined_ms + CARRY_AFTER_MS {
             return None;
         }
         self.examined_ms = now_ms;
-        Some((old.filter(|(batch, _)| batch.count > 0).map(|(_, number)| number).collect(), bytes))
+        Some((self.first..self.first + old.count() as u64, bytes))
     }
 }
 
 /// What pins a batch.
 enum Pin {
     Change(Change),
+    /// Inherited splices whose record is not yet loaded.
+    Splices(Key),
     Receipt(SenderId, u64),
     Floor(SenderId),
 }
@@ -129,17 +133,21 @@ impl Leader {
     /// than half of them.
     pub(super) fn carry_forward(&mut self, host: &impl Host) {
         let now_ms = host.now_ms();
-        let Some((batches, old_bytes)) = self.pins.overdue(now_ms) else { return };
+        let age_ms = CARRY_AFTER_MS + if self.storing.delays_pages() { PAGE_DELAY_MS } else { 0 };
+        let Some((batches, old_bytes)) = self.pins.overdue(now_ms, age_ms) else { return };
         for (sender, floor) in self.senders.stale_floors(now_ms.saturating_sub(RECEIPT_MAX_MS)) {
             self.add_floor(sender, floor);
         }
-        let pins = Vec::from_iter(batches.into_iter().flat_map(|number| self.pins_of(number)));
+        let (end, mut seen) = (batches.end, BTreeSet::new());
+        let pins =
+            Vec::from_iter(batches.flat_map(|number| self.pins_of((number, end), &mut seen)));
         if 2 * pins.iter().map(|(_, bytes)| bytes).sum::<usize>() >= old_bytes {
             return;
         }
         for (pin, _) in pins {
             match pin {
-                Pin::Change(change) => self.record(change),
+                Pin::Change(change) => self.record(change, None),
+                Pin::Splices(key) => self.inherited.carry(&key, &mut self.open, &mut self.pins),
                 Pin::Receipt(sender, number) => {
                     let old = &self.senders.get_mut(sender.node).receipts[&number];
                     let (reply, batch) = (old.reply.clone(), self.pins.open());
@@ -161,8 +169,9 @@ impl Leader {
         self.waiting.drop_below((sender.node, floor));
     }
 
-    /// Returns what pins a batch, each with about its size there.
-    fn pins_of(&self, number: u64) -> Vec<(Pin, usize)> {
+    /// Returns the effects in a batch that pin one before `end`, each with about its size. It leaves
+    /// out the records that were `seen` before.
+    fn pins_of(&self, (number, end): (u64, u64), seen: &mut BTreeSet<Key>) -> Vec<(Pin, usize)> {
         const OVERHEAD_BYTES: usize = 48;
         let Some(body) = self.journal().batch(number).map(|batch| batch.body()) else {
             return Vec::new();
@@ -170,13 +179,20 @@ impl Leader {
         let pin = |(sender, effect): (Option<SenderId>, Effect<'_>)| {
             let state = sender.and_then(|id| self.senders.get(id.node).filter(|one| one.id == id));
             match effect {
-                Effect::Change { database, key, .. } => {
+                Effect::Change { database, key, .. } | Effect::Splice { database, key, .. } => {
                     let key = Key { database, name: body.slice_ref(key) };
-                    let cached = self.cache.peek(&key)?;
-                    let (record, bytes) =
-                        (cached.record.clone(), key.name.len() + cached.record.len());
-                    (cached.is_unstored && cached.batch == number)
-                        .then_some((Pin::Change(Change { key, record }), bytes))
+                    let (batch, pin, bytes) = match self.inherited.pin_of(&key) {
+                        Some((batch, bytes)) => (batch, Pin::Splices(key.clone()), bytes),
+                        None => {
+                            let cached = self.cache.peek(&key)?;
+                            let (batch, record) = (cached.pin?, cached.record.clone());
+                            let name = Bytes::copy_from_slice(&key.name);
+                            let change = Change { key: Key { database, name }, record };
+                            (batch, Pin::Change(change), cached.record.len())
+                        }
+                    };
+                    let bytes = key.name.len() + bytes;
+                    (batch < end && seen.insert(key)).then_some((pin, bytes))
                 }
                 Effect::Receipt { number: request, reply } => {
                     let is_pinned = state?.receipts.get(&request)?.batch == number;

@@ -1,32 +1,52 @@
-//! The requests that cannot run yet, and the loads of their keys.
+//! The requests that cannot run yet, and the records that they want.
 //!
-//! A request waits until its keys are loaded, while others go on. What it needs stays cached until
-//! it ends. A load is void once its key is written, because the change might be stored and evicted
-//! before the older record arrives.
+//! A request waits until those are loaded, while others go on. They stay cached until it ends.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
 use foldhash::HashMap;
 use kvasir_commands::Request;
 use kvasir_core::id::NodeId;
-use kvasir_journal::planted::{Bug, is_planted};
 
 use super::cache::ENTRY_BYTES;
-use super::load_window::LoadWindow;
-use crate::host::{Key, Load};
+use crate::host::Key;
+use crate::message::{Reply, Verdict};
+
+/// The memory of a waiting request apart from its bytes, and that for each record that it wants.
+const WAITER_BYTES: usize = 256;
 
 /// The sender of a request, and its number there.
 pub(super) type RequestId = (NodeId, u64);
 
+#[derive(Clone)]
 pub(super) struct Job {
     pub id: RequestId,
     pub copy: u64,
-    pub request: Request,
+    pub request: Rc<Request>,
     pub bytes: usize,
     pub may_write: bool,
+    /// Decides its random choices, alike in all its runs.
+    pub seed: u64,
     pub arrived_ms: u64,
     /// When its last load arrived.
     pub loaded_ms: u64,
+    /// Its runs that have met something unloaded.
+    pub stalls: u32,
+    /// The leaves that its next run asks for on each side of an unloaded one.
+    pub read_ahead: usize,
+    /// The size of the largest record that was loaded for it.
+    pub largest_bytes: usize,
+    pub has_large_reply: bool,
+    /// Why one of its loads has failed.
+    pub failure: Option<Rc<str>>,
+}
+
+impl Job {
+    pub fn reply(&self, verdict: Verdict) -> Reply {
+        let load_ms = self.loaded_ms - self.arrived_ms;
+        Reply { number: self.id.1, copy: self.copy, verdict, load_ms }
+    }
 }
 
 struct Waiter {
@@ -35,38 +55,24 @@ struct Waiter {
     missing: usize,
     /// The memory of the entries that it keeps cached.
     held_bytes: usize,
+    /// Whether it waits for a rehearsal, or for a request that holds its keys.
+    is_parked: bool,
 }
 
 #[derive(Default)]
-struct WantedKey {
-    /// The load that is planned or under way.
-    load: Option<u64>,
-    /// The places of the requests that need the key.
-    places: BTreeSet<u64>,
-}
-
 pub(super) struct Waiting {
-    term: u64,
     /// By their places, which are in the order of arrival.
     waiters: BTreeMap<u64, Waiter>,
     places: BTreeMap<RequestId, u64>,
-    /// The places of those that have all their keys.
+    /// The places of those that have all they want, and are not parked.
     ready: BTreeSet<u64>,
-    wanted: HashMap<Key, WantedKey>,
-    planned: VecDeque<Load>,
-    window: LoadWindow,
-    /// Numbers places and loads.
-    last: u64,
+    /// The places of the requests that want each record, and whether they wait for its load.
+    wanted: HashMap<Key, BTreeMap<u64, bool>>,
+    last_place: u64,
     bytes: usize,
 }
 
 impl Waiting {
-    pub fn new(term: u64) -> Self {
-        let (waiters, places, ready, wanted, planned) = Default::default();
-        let window = LoadWindow::new();
-        Self { term, waiters, places, ready, wanted, planned, window, last: 0, bytes: 0 }
-    }
-
     pub fn len(&self) -> usize {
         self.waiters.len()
     }
@@ -84,97 +90,89 @@ impl Waiting {
         self.wanted.contains_key(key)
     }
 
+    /// Returns whether a request waits for a record's load, if it wants that record.
+    pub fn awaits(&self, place: u64, key: &Key) -> Option<bool> {
+        self.wanted.get(key)?.get(&place).copied()
+    }
+
+    pub fn job(&self, place: u64) -> Option<&Job> {
+        self.waiters.get(&place).map(|waiter| &waiter.job)
+    }
+
+    pub fn job_mut(&mut self, place: u64) -> &mut Job {
+        &mut self.waiters.get_mut(&place).expect("the place is taken").job
+    }
+
     /// Lets a later copy take the place of a waiting one. Returns false if there is none.
     pub fn replace_copy(&mut self, id: RequestId, copy: u64) -> bool {
         let waiter = self.places.get(&id).and_then(|place| self.waiters.get_mut(place));
         waiter.map(|waiter| waiter.job.copy = copy).is_some()
     }
 
-    /// Adds a request with the keys that it reads. `cached` returns the size of a cached record.
-    pub fn add(&mut self, job: Job, keys: Vec<Key>, cached: impl Fn(&Key) -> Option<usize>) {
-        self.last += 1;
-        let (place, mut missing, mut held_bytes) = (self.last, 0, 0);
-        for key in &keys {
-            let wanted = self.wanted.entry(key.clone()).or_default();
-            if !wanted.places.insert(place) {
-                continue;
-            }
-            let size = cached(key).map(|bytes| ENTRY_BYTES + bytes);
-            (missing, held_bytes) =
-                (missing + usize::from(size.is_none()), held_bytes + size.unwrap_or(0));
-            if size.is_none() && wanted.load.is_none() {
-                self.last += 1;
-                wanted.load = Some(self.last);
-                self.planned.push_back(Load { key: key.clone(), id: (self.term, self.last) });
-            }
-        }
-        if missing == 0 {
-            self.ready.insert(place);
-        }
-        self.bytes += job.bytes;
-        self.places.insert(job.id, place);
-        self.waiters.insert(place, Waiter { job, keys, missing, held_bytes });
+    /// Adds a request that wants nothing so far, and returns its place.
+    pub fn add(&mut self, job: Job) -> u64 {
+        self.last_place += 1;
+        self.bytes += job.bytes + WAITER_BYTES;
+        self.places.insert(job.id, self.last_place);
+        self.ready.insert(self.last_place);
+        let waiter = Waiter { job, keys: Vec::new(), missing: 0, held_bytes: 0, is_parked: false };
+        self.waiters.insert(self.last_place, waiter);
+        self.last_place
     }
 
-    pub fn take_loads(&mut self, now_ms: u64) -> Vec<Load> {
-        let mut loads = Vec::new();
-        while let Some(load) = self.planned.pop_front_if(|_| self.window.has_room(now_ms)) {
-            if self.is_awaited(&load) {
-                self.window.begin();
-                loads.push(load);
+    /// Has a request want a record, which has this size if it is cached. Returns whether it has to
+    /// be loaded now.
+    pub fn want(&mut self, place: u64, key: &Key, cached_bytes: Option<usize>) -> bool {
+        let places = self.wanted.entry(key.clone()).or_default();
+        if places.contains_key(&place) {
+            return false;
+        }
+        places.insert(place, cached_bytes.is_none());
+        let waiter = self.waiters.get_mut(&place).expect("the place is taken");
+        waiter.keys.push(key.clone());
+        self.bytes += WAITER_BYTES + key.name.len();
+        match cached_bytes {
+            Some(bytes) => waiter.held_bytes += ENTRY_BYTES + key.name.len() + bytes,
+            None => {
+                waiter.missing += 1;
+                self.ready.remove(&place);
             }
         }
-        if self.planned.is_empty() {
-            self.window.release_room();
-        }
-        loads
+        cached_bytes.is_none()
     }
 
-    fn is_awaited(&self, load: &Load) -> bool {
-        self.wanted.get(&load.key).is_some_and(|wanted| wanted.load == Some(load.id.1))
-    }
-
-    /// Notes the end of a load, and returns whether its result counts.
-    pub fn finish_load(&mut self, load: &Load, record_bytes: usize) -> bool {
-        let is_own = load.id.0 == self.term;
-        if is_own {
-            self.window.finish(record_bytes);
-        }
-        is_own && (self.is_awaited(load) || is_planted(Bug::LateLoad))
-    }
-
-    /// Notes that a key is cached now, with a record of this size.
-    pub fn provide(&mut self, key: &Key, bytes: usize, now_ms: Option<u64>) {
-        let wanted = self.wanted.get_mut(key);
-        let Some(wanted) = wanted.filter(|wanted| wanted.load.is_some()) else { return };
-        wanted.load = None;
-        for place in &wanted.places {
-            let waiter = self.waiters.get_mut(place).expect("only waiters want keys");
-            waiter.job.loaded_ms = now_ms.unwrap_or(waiter.job.loaded_ms);
-            waiter.held_bytes += ENTRY_BYTES + bytes;
-            waiter.missing -= 1;
-            if waiter.missing == 0 {
-                self.ready.insert(*place);
+    /// Notes that the load of a record of this size has ended. Returns the places that have waited.
+    pub fn provide(&mut self, key: &Key, bytes: usize, now_ms: Option<u64>) -> Vec<u64> {
+        let mut places = Vec::new();
+        for (place, awaits) in self.wanted.get_mut(key).into_iter().flatten() {
+            if std::mem::take(awaits) {
+                let waiter = self.waiters.get_mut(place).expect("only waiters want records");
+                waiter.job.loaded_ms = now_ms.unwrap_or(waiter.job.loaded_ms);
+                waiter.job.largest_bytes = waiter.job.largest_bytes.max(bytes);
+                waiter.held_bytes += ENTRY_BYTES + key.name.len() + bytes;
+                waiter.missing -= 1;
+                self.ready.extend((waiter.missing == 0 && !waiter.is_parked).then_some(*place));
+                places.push(*place);
             }
         }
+        places
     }
 
-    /// Notes that a key was written.
-    pub fn cancel_load(&mut self, key: &Key) {
-        if !self.wanted.is_empty() {
-            self.provide(key, 0, None);
-        }
+    /// Has no effect once the request has ended.
+    pub fn set_parked(&mut self, place: u64, is_parked: bool) {
+        let Some(waiter) = self.waiters.get_mut(&place) else { return };
+        waiter.is_parked = is_parked;
+        match waiter.missing == 0 && !is_parked {
+            true => self.ready.insert(place),
+            false => self.ready.remove(&place),
+        };
     }
 
-    /// Returns the places of the requests that need a key.
-    pub fn places_of(&self, key: &Key) -> Vec<u64> {
-        self.wanted
-            .get(key)
-            .map(|wanted| wanted.places.iter().copied().collect())
-            .unwrap_or_default()
+    pub fn lacks_records(&self, place: u64) -> bool {
+        self.waiters.get(&place).is_some_and(|waiter| waiter.missing > 0)
     }
 
-    /// Returns how much a request keeps cached while it still lacks keys.
+    /// Returns how much a request keeps cached while it still lacks records.
     pub fn held_bytes(&self, place: u64) -> usize {
         self.waiters.get(&place).filter(|one| one.missing > 0).map_or(0, |one| one.held_bytes)
     }
@@ -183,7 +181,7 @@ impl Waiting {
         self.waiters.first_key_value().map(|(place, waiter)| (*place, &waiter.job))
     }
 
-    /// Returns the first request at or after `from` that has its keys and that `fits`.
+    /// Returns the first request at or after `from` that is ready and that `fits`.
     pub fn next_ready(&self, from: u64, fits: impl Fn(&Job) -> bool) -> Option<u64> {
         self.ready.range(from..).copied().find(|place| fits(&self.waiters[place].job))
     }
@@ -197,15 +195,16 @@ impl Waiting {
     pub fn remove(&mut self, place: u64) -> Job {
         let Waiter { job, keys, .. } = self.waiters.remove(&place).expect("the place is taken");
         for key in &keys {
-            let is_unwanted =
-                |wanted: &mut WantedKey| wanted.places.remove(&place) && wanted.places.is_empty();
-            if self.wanted.get_mut(key).is_some_and(is_unwanted) {
+            let places = self.wanted.get_mut(key).expect("the request wants it");
+            self.bytes -= WAITER_BYTES + key.name.len();
+            places.remove(&place);
+            if places.is_empty() {
                 self.wanted.remove(key);
             }
         }
         self.ready.remove(&place);
         self.places.remove(&job.id);
-        self.bytes -= job.bytes;
+        self.bytes -= job.bytes + WAITER_BYTES;
         job
     }
 }

@@ -12,6 +12,7 @@ const CORE: &[ImportRule] = &[
     ("id", &[]),
     ("limits", &[]),
     ("flow", &[]),
+    ("glob", &["limits"]),
     ("cluster_time", &[]),
     ("access", &[]),
     ("version", &["id", "invariants", "limits"]),
@@ -144,9 +145,8 @@ const NODE: &[ImportRule] = &[
     ("peer", &["diagnosis", "world", "remote", "tls", "config", "backpressure", "suspension"]),
     ("replica", &["migrate", "world", "planted", "config", "peer", "small_files"]),
     ("batcher", &[]),
-    ("glob", &[]),
     ("time_slice", &["diagnosis"]),
-    ("pubsub", &["diagnosis", "glob", "time_slice", "peer", "replica"]),
+    ("pubsub", &["diagnosis", "time_slice", "peer", "replica"]),
     ("cluster", &["migrate", "world", "planted", "config", "peer", "replica", "small_files"]),
     ("background", &["batcher", "world", "planted", "config", "peer", "replica", "small_files"]),
     (
@@ -210,7 +210,6 @@ const NODE: &[ImportRule] = &[
             "edge/drain",
             "edge/budget",
             "batcher",
-            "glob",
             "planted",
             "time_slice",
             "pubsub",
@@ -246,6 +245,7 @@ const NODE: &[ImportRule] = &[
     (
         "edge/admin",
         &[
+            "shard",
             "config",
             "remote",
             "tls",
@@ -528,7 +528,7 @@ pub(super) const CRATES: &[(&str, &str, &[ImportRule], &[&str])] = &[
         "node/shard/src/",
         "kvasir_shard",
         SHARD,
-        &["kvasir_commands", "kvasir_core", "kvasir_journal"],
+        &["kvasir_commands", "kvasir_core", "kvasir_journal", "kvasir_pages"],
     ),
     (
         "node/config/src/",

@@ -18,6 +18,18 @@ pub const DATABASES: [&str; 16] = [
 
 /// The key of the journal of the Redis databases, in the bucket with the empty name.
 pub const JOURNAL_KEY: &[u8] = b"j\0";
+/// In that bucket, the key of a page begins with this byte and the number of its database.
+pub const PAGE_TAG: u8 = b'p';
+
+/// Returns the bucket whose clears and usage a record belongs to. For a page, that is its database.
+pub fn accounted_bucket<'a>(bucket: &'a [u8], key: &[u8]) -> &'a [u8] {
+    match (bucket, key) {
+        ([], [PAGE_TAG, database, ..]) => {
+            DATABASES.get(usize::from(*database)).map_or(bucket, |name| name.as_bytes())
+        }
+        _ => bucket,
+    }
+}
 
 impl std::borrow::Borrow<[u8]> for BucketName {
     fn borrow(&self) -> &[u8] {

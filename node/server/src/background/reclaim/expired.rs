@@ -70,7 +70,7 @@ impl ExpiredValueFreer<'_> {
             {
                 match self
                     .replica
-                    .sweep((partition, None), self.rate, move |stored| freed(stored, cutoff_ms))
+                    .sweep((partition, None), self.rate, move |entry| freed(entry.value, cutoff_ms))
                     .await
                 {
                     Ok(freed) => _ = self.metrics.freed.fetch_add(freed, Relaxed),

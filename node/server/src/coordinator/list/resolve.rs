@@ -18,6 +18,10 @@ pub(super) struct ResolvedRow {
     pub responders: Option<Responders>,
 }
 
+/// The record of such a key has only a part of its value.
+const SERIAL_COLLECTION: &str = "a database of mode serial has a hash, set, sorted set or list, \
+    which only the Redis port can read. Leave that database out";
+
 impl Scanner<'_> {
     pub(super) async fn resolve(
         self,
@@ -25,6 +29,9 @@ impl Scanner<'_> {
         sent: Vec<SentRecord>,
         now_ms: u64,
     ) -> Result<ResolvedRow, RequestError> {
+        if self.request.values && key.shape.as_set().versioned_kind().is_some() {
+            return Err(RequestError::BadValue { reason: SERIAL_COLLECTION.into() });
+        }
         if !key.needs_read {
             let set = self.sent_values(&key, sent, now_ms).await?;
             if set.is_some() || !self.request.values {

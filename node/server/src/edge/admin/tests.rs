@@ -571,7 +571,7 @@ fn metrics() -> MetricsPage {
     page.pressure(&Default::default(), &bounds);
     page.peers(&PeerStats::default());
     page.collections(Default::default(), &crate::replica::Collections::new(0, 0));
-    page.journal(Default::default());
+    page.journal(Default::default(), &Default::default());
     page.tls(Some(&crate::tls::Report::new(Default::default(), &Default::default())));
     let document = Document { epoch: 3, ..fixtures::cluster(3, 3) };
     page.ring(NODE, Some(&document), &PartitionHealth::default());

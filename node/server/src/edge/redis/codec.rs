@@ -6,7 +6,10 @@
 
 use bytes::{Buf, Bytes, BytesMut};
 
-pub const ARGUMENTS_MAX: usize = 65_536;
+/// Each further argument counts with its memory towards the size of its command.
+pub const FREE_ARGUMENTS: usize = 65_536;
+/// Declaring more closes the connection.
+const ARGUMENTS_MAX: usize = 1 << 24;
 /// The argument list grows beyond this only as arguments arrive.
 const ARGUMENTS_INITIAL_CAPACITY: usize = 8;
 /// Maximum length of an inline command or of a length line.
@@ -58,7 +61,8 @@ impl CommandReader {
         if self.bytes > self.max_bytes {
             0
         } else {
-            (self.bytes + size_of_val(&self.arguments[..])).min(self.max_bytes)
+            let uncounted = &self.arguments[..self.arguments.len().min(FREE_ARGUMENTS)];
+            (self.bytes + size_of_val(uncounted)).min(self.max_bytes)
         }
     }
 
@@ -82,6 +86,9 @@ impl CommandReader {
                         if self.args_remaining.is_some_and(|count| count > ARGUMENTS_MAX) {
                             return protocol_error("invalid multibulk length");
                         }
+                        let counted =
+                            self.args_remaining.unwrap_or(0).saturating_sub(FREE_ARGUMENTS);
+                        self.bytes = counted * size_of::<Bytes>();
                         self.arguments.reserve_exact(
                             self.args_remaining.unwrap_or(0).min(ARGUMENTS_INITIAL_CAPACITY),
                         );
@@ -451,6 +458,16 @@ mod tests {
                 read(long.as_bytes(), read_size).unwrap(),
                 [vec![], vec![Bytes::from("PING")]]
             );
+        }
+    }
+
+    #[test]
+    fn command_takes_as_many_arguments_as_its_size_allows() {
+        let command = |count: usize| format!("*{count}\r\n{}", "$0\r\n\r\n".repeat(count));
+        for (count, kept) in [(FREE_ARGUMENTS + 31, FREE_ARGUMENTS + 31), (FREE_ARGUMENTS + 32, 0)]
+        {
+            let commands = read((command(count) + "PING\r\n").as_bytes(), 4_096).unwrap();
+            assert_eq!(Vec::from_iter(commands.iter().map(Vec::len)), [kept, 1]);
         }
     }
 

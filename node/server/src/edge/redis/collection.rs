@@ -12,7 +12,7 @@ use rand::{RngExt, SeedableRng};
 use super::codec::RedisReply;
 use super::command::{Parsed, error, integer, non_negative, plan_one, plan_op, syntax_error};
 use super::output;
-use crate::glob::Matcher;
+use kvasir_core::glob::Matcher;
 
 /// Maximum number of random picks when repeats are allowed.
 const RANDOM_PICKS_MAX: u64 = 100_000;

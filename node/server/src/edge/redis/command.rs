@@ -98,6 +98,14 @@ pub(super) fn value_too_long(max_bytes: usize) -> RedisReply {
     ))
 }
 
+/// The reader has skipped such a command, so its cause is not known.
+pub(super) fn command_too_long(max_bytes: usize) -> RedisReply {
+    RedisReply::Error(format!(
+        "ERR value exceeds the limit of {max_bytes} bytes (redis.value_max_bytes, at most 16 MiB), \
+         or all arguments together do. try: split it across several keys or commands"
+    ))
+}
+
 pub(super) type Parsed = Result<CommandPlan, RedisReply>;
 
 pub(super) fn error<T>(text: &str) -> Result<T, RedisReply> {

@@ -12,7 +12,7 @@ use super::stats::RedisStats;
 use super::table::{ALL_COMMANDS, Command, KeyPositions, find, is_blocking};
 use crate::config::SlowLogConfig;
 use crate::edge::stats::{Operation, OperationStats, Protocol};
-use crate::glob::Matcher;
+use kvasir_core::glob::Matcher;
 
 /// The Redis version that is emulated. Clients use it to decide which commands to send.
 pub const REDIS_VERSION: &str = kvasir_script::REDIS_VERSION;
@@ -153,6 +153,7 @@ fn describe(command: &Command) -> RedisReply {
     let ((first, last, step), movable) = match command.keys {
         KeyPositions::Fixed(first, last, step) => ((first, last, step), ""),
         KeyPositions::Counted(_) => ((0, 0, 0), "movablekeys"),
+        KeyPositions::Stored => ((1, 1, 1), "movablekeys"),
     };
     let speed = if is_blocking(command.name.as_bytes()) { "blocking" } else { "fast" };
     let flags = [command.flag, speed, movable]

@@ -77,14 +77,7 @@ pub fn kind(args: &[Bytes], _: u64) -> Parsed {
 }
 
 pub fn type_name(kind: Option<RedisType>) -> &'static str {
-    match kind {
-        None => "none",
-        Some(RedisType::String) => "string",
-        Some(RedisType::Hash) => "hash",
-        Some(RedisType::Set) => "set",
-        Some(RedisType::SortedSet) => "zset",
-        Some(RedisType::List) => "list",
-    }
+    kind.map_or("none", RedisType::name)
 }
 
 pub fn set(args: &[Bytes], now_ms: u64) -> Parsed {
@@ -194,7 +187,7 @@ pub fn msetnx(args: &[Bytes], _: u64) -> Parsed {
     }
     if args[1..].iter().step_by(2).any(|key| *key != args[1]) {
         return error(
-            "ERR MSETNX is not supported for several keys: Kvasir has no atomic multi-key operations. \
+            "ERR MSETNX is not supported for several keys: the mode redis has no atomic multi-key operations. \
              try: SET NX for each key, or one hash",
         );
     }

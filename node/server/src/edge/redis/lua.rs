@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvasir_commands::Scripts;
 use kvasir_core::redis::{KeyCommand, OpResult, Output, RedisType, Script};
 use kvasir_script::{Engine, Reply};
 
@@ -17,6 +18,22 @@ use crate::coordinator::{Interpreter, ScriptTime};
 
 const SECOND_KEY: &str = "CROSSSLOT a script may use only one key, which it must declare in KEYS; \
      nothing was written. try: keep related data in one hash";
+
+const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
+
+/// Returns the engine for the scripts of the mode `serial`. `cpu_clock` is that of its thread.
+pub fn serial_scripts(
+    stats: Arc<RedisStats>,
+    cpu_clock: impl Fn() -> Duration + 'static,
+) -> Scripts {
+    Scripts::new(Engine::with_cpu_clock(cpu_clock), move |name| {
+        let error =
+            find(name).map_or_else(|| unsupported::error_message(name), |_| NOT_ALLOWED.into());
+        // With `pcall`, the client may never see the error.
+        stats.refusals.record(name, &error);
+        error
+    })
+}
 
 pub struct LuaEngine {
     engine: Engine,
@@ -135,13 +152,14 @@ fn plan(args: &[Bytes], (now_ms, read_us): ScriptTime<'_>) -> Result<CommandPlan
         _ if !command.accepts_arg_count(args.len()) => {
             Err(error("ERR Wrong number of args calling Redis command from script"))
         }
+        (Run::Serial, ..) => Err(error(unsupported::error_message(name))),
         (Run::Keys(plan), ..) => plan(args, now_ms),
         (Run::Pop(parse), ..) => Ok(parse(args)?.plan()),
         (_, "copy" | "rename" | "renamenx", _) => Err(error(unsupported::several_keys(name))),
         (_, "time", _) => Err(info::time(read_us())),
         (_, "ping", [_]) => Err(RedisReply::Simple("PONG")),
         (_, "ping" | "echo", [_, text]) => Err(RedisReply::Bytes(text.clone())),
-        _ => Err(error("ERR This Redis command is not allowed from script")),
+        _ => Err(error(NOT_ALLOWED)),
     }
 }
 

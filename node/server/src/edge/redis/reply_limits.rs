@@ -17,8 +17,8 @@ use super::failure::CommandFailure;
 use crate::backpressure::UnreadBytes;
 use crate::coordinator::InlineVec;
 use crate::edge::admission::AdmissionGate;
-use crate::glob::BudgetExceeded;
 use crate::time_slice::pause;
+use kvasir_core::glob::BudgetExceeded;
 
 /// A reply up to this size is never refused.
 const SMALL_BYTES: usize = 256;

@@ -21,7 +21,7 @@ use crate::diagnosis::waits::{self, Cause};
 use crate::edge::admission::{BATCH_WEIGHT, SINGLE_WEIGHT};
 use crate::edge::buckets::SettingsError;
 use crate::edge::buckets::clear_step;
-use crate::glob::{Matcher, literal_prefix};
+use kvasir_core::glob::{Matcher, literal_prefix};
 
 /// Limits on the number and total size of the keys that KEYS returns.
 const KEYS_REPLY_MAX: usize = 100_000;

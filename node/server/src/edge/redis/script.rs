@@ -34,6 +34,15 @@ fn declares_no_writes(source: &[u8]) -> bool {
     })
 }
 
+/// Returns the keys of a script, and its other arguments.
+fn split_keys(args: &[Bytes]) -> Result<(&[Bytes], &[Bytes]), RedisReply> {
+    match usize::try_from(integer(&args[2])?).map(|count| args[3..].split_at_checked(count)) {
+        Ok(Some(split)) => Ok(split),
+        Ok(None) => error("ERR Number of keys can't be greater than number of args"),
+        Err(_) => error("ERR Number of keys can't be negative"),
+    }
+}
+
 /// The scripts of the `SCRIPT LOAD` commands queued after `MULTI`, by SHA-1. A later `EVALSHA` in
 /// the transaction needs them, because it is planned before the load runs.
 #[derive(Default)]
@@ -52,20 +61,13 @@ impl QueuedScripts {
 }
 
 impl RedisPort {
-    /// Plans `EVAL`, `EVALSHA` or their read-only variants.
-    pub(super) async fn eval(
+    /// Returns the source of `EVAL`, `EVALSHA` or their read-only variants, and whether it may write.
+    pub(super) async fn source_of(
         &self,
         (command, args): (&str, &[Bytes]),
-        may_write: bool,
         queued: &QueuedScripts,
-    ) -> Parsed {
-        let (keys, rest) = match usize::try_from(integer(&args[2])?)
-            .map(|count| args[3..].split_at_checked(count))
-        {
-            Ok(Some(split)) => split,
-            Ok(None) => return error("ERR Number of keys can't be greater than number of args"),
-            Err(_) => return error("ERR Number of keys can't be negative"),
-        };
+    ) -> Result<(Bytes, bool), RedisReply> {
+        split_keys(args)?;
         let source = match command.starts_with("evalsha") {
             true => match sha(&args[1]).and_then(|sha| queued.0.get(&sha)) {
                 Some(source) => self.lua.check(source).ok().map(|()| source.clone()),
@@ -76,12 +78,18 @@ impl RedisPort {
         let Some(source) = source else {
             return error("NOSCRIPT No matching script. Please use EVAL.");
         };
+        let may_write = !command.ends_with("_ro") && !declares_no_writes(&source);
+        Ok((source, may_write))
+    }
+
+    /// Plans a script on one key.
+    pub(super) fn eval(&self, args: &[Bytes], source: Bytes, may_write: bool) -> Parsed {
+        let (keys, rest) = split_keys(args)?;
         if keys.iter().any(|key| *key != keys[0]) {
             return error(
                 "CROSSSLOT a script may use only one key; nothing was written. try: keep related data in one hash",
             );
         }
-        let may_write = may_write && !command.ends_with("_ro") && !declares_no_writes(&source);
         let script = Script {
             source,
             keys: keys.len() as u32,

@@ -19,6 +19,8 @@ pub enum Run {
     Pop(fn(&[Bytes]) -> Result<MultiPop, RedisReply>),
     /// As a Lua script.
     Script,
+    /// Only in a database of mode `serial`.
+    Serial,
     /// `PUBLISH`, of which a pipeline can have many in flight.
     Publish,
     /// By the session: commands about the connection, the server or all keys.
@@ -32,6 +34,8 @@ pub enum KeyPositions {
     Fixed(i64, i64, i64),
     /// The keys follow their number, which is at this position.
     Counted(usize),
+    /// A destination, and then counted keys.
+    Stored,
 }
 
 pub struct Command {
@@ -54,6 +58,10 @@ impl Command {
     pub fn keys_of<'a>(&self, args: &'a [Bytes]) -> Vec<&'a Bytes> {
         let (first, last, step) = match self.keys {
             KeyPositions::Fixed(first, last, step) => (first, last, step),
+            KeyPositions::Stored => {
+                let sources = Self { keys: DECLARED, ..*self }.keys_of(args);
+                return args.get(1).into_iter().chain(sources).collect();
+            }
             KeyPositions::Counted(at) => {
                 let count = args.get(at).and_then(|count| integer(count).ok()).unwrap_or(0);
                 (at as i64 + 1, at as i64 + count.clamp(0, args.len() as i64), 1)
@@ -83,14 +91,17 @@ const TWO: KeyPositions = KeyPositions::Fixed(1, 2, 1);
 const SECOND: KeyPositions = KeyPositions::Fixed(2, 2, 1);
 const COUNTED: KeyPositions = KeyPositions::Counted(1);
 const DECLARED: KeyPositions = KeyPositions::Counted(2);
+const STORED: KeyPositions = KeyPositions::Stored;
 
 commands! {
     "acl" -2 "" NONE Run::Session;
     "append" 3 "write" ONE Run::Keys(keys::append);
     "auth" -2 "" NONE Run::Session;
+    "blmove" 6 "write" TWO Run::Serial;
     "blmpop" -5 "write" DECLARED Run::Pop(pop::blmpop);
     "blpop" -3 "write" ALL_BUT_LAST Run::Pop(pop::blpop);
     "brpop" -3 "write" ALL_BUT_LAST Run::Pop(pop::brpop);
+    "brpoplpush" 4 "write" TWO Run::Serial;
     "bzmpop" -5 "write" DECLARED Run::Pop(pop::bzmpop);
     "bzpopmax" -3 "write" ALL_BUT_LAST Run::Pop(pop::bzpopmax);
     "bzpopmin" -3 "write" ALL_BUT_LAST Run::Pop(pop::bzpopmin);
@@ -161,6 +172,7 @@ commands! {
     "memory" -2 "readonly" SECOND Run::Keys(introspection::memory);
     "mget" -2 "readonly" ALL Run::Keys(keys::mget);
     "module" -2 "" NONE Run::Session;
+    "move" 3 "write" ONE Run::Serial;
     "mset" -3 "write" PAIRS Run::Keys(keys::mset);
     "msetnx" -3 "write" PAIRS Run::Keys(keys::msetnx);
     "multi" 1 "" NONE Run::Session;
@@ -191,6 +203,7 @@ commands! {
     "scard" 2 "readonly" ONE Run::Keys(set::scard);
     "script" -2 "" NONE Run::Session;
     "sdiff" -2 "readonly" ALL Run::Keys(set::sdiff);
+    "sdiffstore" -3 "write" ALL Run::Serial;
     "select" 2 "" NONE Run::Session;
     "set" -3 "write" ONE Run::Keys(keys::set);
     "setex" 4 "write" ONE Run::Keys(keys::setex);
@@ -198,10 +211,14 @@ commands! {
     "setrange" 4 "write" ONE Run::Keys(keys::setrange);
     "sinter" -2 "readonly" ALL Run::Keys(set::sinter);
     "sintercard" -3 "readonly" COUNTED Run::Keys(set::sintercard);
+    "sinterstore" -3 "write" ALL Run::Serial;
     "sismember" 3 "readonly" ONE Run::Keys(set::sismember);
     "slowlog" -2 "" NONE Run::Session;
     "smembers" 2 "readonly" ONE Run::Keys(set::smembers);
     "smismember" -3 "readonly" ONE Run::Keys(set::smismember);
+    "smove" 4 "write" TWO Run::Serial;
+    "sort" -2 "write" ONE Run::Serial;
+    "sort_ro" -2 "readonly" ONE Run::Serial;
     "spop" -2 "write" ONE Run::Keys(set::spop);
     "srandmember" -2 "readonly" ONE Run::Keys(set::srandmember);
     "srem" -3 "write" ONE Run::Keys(set::srem);
@@ -210,6 +227,7 @@ commands! {
     "subscribe" -2 "pubsub" NONE Run::Session;
     "substr" 4 "readonly" ONE Run::Keys(keys::getrange);
     "sunion" -2 "readonly" ALL Run::Keys(set::sunion);
+    "sunionstore" -3 "write" ALL Run::Serial;
     "time" 1 "" NONE Run::Session;
     "touch" -2 "readonly" ALL Run::Keys(keys::exists);
     "ttl" 2 "readonly" ONE Run::Keys(ttl::ttl);
@@ -222,9 +240,11 @@ commands! {
     "zcard" 2 "readonly" ONE Run::Keys(sorted_set::zcard);
     "zcount" 4 "readonly" ONE Run::Keys(sorted_set::zcount);
     "zdiff" -3 "readonly" COUNTED Run::Keys(sorted_set::zdiff);
+    "zdiffstore" -4 "write" STORED Run::Serial;
     "zincrby" 4 "write" ONE Run::Keys(sorted_set::zincrby);
     "zinter" -3 "readonly" COUNTED Run::Keys(sorted_set::zinter);
     "zintercard" -3 "readonly" COUNTED Run::Keys(sorted_set::zintercard);
+    "zinterstore" -4 "write" STORED Run::Serial;
     "zlexcount" 4 "readonly" ONE Run::Keys(sorted_set::zlexcount);
     "zmpop" -4 "write" COUNTED Run::Pop(pop::zmpop);
     "zmscore" -3 "readonly" ONE Run::Keys(sorted_set::zmscore);
@@ -234,6 +254,7 @@ commands! {
     "zrange" -4 "readonly" ONE Run::Keys(sorted_set::zrange);
     "zrangebylex" -4 "readonly" ONE Run::Keys(sorted_set::zrangebylex);
     "zrangebyscore" -4 "readonly" ONE Run::Keys(sorted_set::zrangebyscore);
+    "zrangestore" -5 "write" TWO Run::Serial;
     "zrank" -3 "readonly" ONE Run::Keys(sorted_set::zrank);
     "zrem" -3 "write" ONE Run::Keys(sorted_set::zrem);
     "zremrangebylex" 4 "write" ONE Run::Keys(sorted_set::zremrangebylex);
@@ -246,6 +267,7 @@ commands! {
     "zscan" -3 "readonly" ONE Run::Keys(sorted_set::zscan);
     "zscore" 3 "readonly" ONE Run::Keys(sorted_set::zscore);
     "zunion" -3 "readonly" COUNTED Run::Keys(sorted_set::zunion);
+    "zunionstore" -4 "write" STORED Run::Serial;
 }
 
 static BY_NAME: LazyLock<HashMap<u128, &'static Command>> = LazyLock::new(|| {
@@ -267,7 +289,7 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
 /// Whether a command of this name may wait for an item.
 pub(super) fn is_blocking(name: &[u8]) -> bool {
     matches!(name, [b'b' | b'B', ..])
-        && find(name).is_some_and(|command| matches!(command.run, Run::Pop(_)))
+        && find(name).is_some_and(|command| matches!(command.run, Run::Pop(_) | Run::Serial))
 }
 
 #[cfg(test)]
@@ -299,11 +321,23 @@ mod tests {
             assert_eq!(found, keys, "{line}");
         }
         assert!(find(b"\0get").is_none() && find(b"\x03get").is_none() && find(b"").is_none());
-        assert!(find(b"blmove").is_none() && find(&[b'a'; 40]).is_none());
+        assert!(find(b"xadd").is_none() && find(&[b'a'; 40]).is_none());
         assert!(
             !find(b"get").unwrap().accepts_arg_count(3)
                 && !find(b"del").unwrap().accepts_arg_count(1)
         );
+    }
+
+    #[test]
+    fn commands_of_the_mode_serial_are_listed_with_their_arity() {
+        for serial in kvasir_commands::COMMANDS {
+            assert_eq!(
+                find(serial.name.as_bytes()).unwrap().arity,
+                serial.arity,
+                "{}",
+                serial.name
+            );
+        }
     }
 
     #[test]
@@ -328,6 +362,7 @@ mod tests {
             "bzmpop 0 2 a b min",
             "eval s 2 a b c",
             "mset a 1 b 2",
+            "zunionstore a 1 b weights 1",
         ] {
             let args = words(line);
             assert_eq!(find(&args[0]).unwrap().keys_of(&args), ["a", "b"], "{line}");

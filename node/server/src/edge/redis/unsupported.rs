@@ -6,8 +6,8 @@ use super::codec::RedisReply;
 pub(super) const KEYSPACE_EVENTS: &str = "ERR keyspace notifications are not supported: no node sees the \
      changes of all keys. try: PUBLISH after each write, or watch a key over HTTP";
 
-const NO_MULTI_KEY: &str =
-    "Kvasir has no atomic multi-key operations. try: read and write the keys separately";
+const NO_MULTI_KEY: &str = "the mode redis has no atomic multi-key operations. try: a database of mode serial, or read \
+     and write the keys separately";
 
 /// Groups of commands, and why they are refused.
 const GROUPS: &[(&str, &str)] = &[
@@ -17,13 +17,12 @@ const GROUPS: &[(&str, &str)] = &[
     ),
     (
         "blmove brpoplpush",
-        "Kvasir cannot move an item between keys. try: BLPOP, or a sorted set with a visibility \
-         timeout",
+        "Kvasir cannot wait for an item and move it. try: BLPOP, a sorted set with a visibility \
+         timeout, or LMOVE in a database of mode serial",
     ),
     (
         "xadd xread xreadgroup xrange xrevrange xlen xdel xack xgroup xtrim xclaim xautoclaim xpending xinfo xsetid",
-        "Kvasir has no streams: a key is one record, which cannot grow without bound. try: a \
-         message queue, or a short list with LPUSH and LTRIM",
+        "Kvasir has no streams. try: a message queue, or a list with LPUSH and LTRIM",
     ),
     (
         "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
@@ -32,7 +31,8 @@ const GROUPS: &[(&str, &str)] = &[
     ),
     (
         "sort sort_ro",
-        "Kvasir does not sort a key's elements. try: a sorted set, or sort in the client",
+        "only a database of mode serial sorts a key's elements. try: a sorted set, or sort in the \
+         client",
     ),
     (
         "hexpire hpexpire hexpireat hpexpireat hexpiretime hpexpiretime httl hpttl hpersist hgetex hsetex",
@@ -47,10 +47,11 @@ const GROUPS: &[(&str, &str)] = &[
         "sharded Pub/Sub belongs to Redis Cluster. try: SUBSCRIBE and PUBLISH, which reach only nodes with subscribers",
     ),
     (
-        "move swapdb lcs smove sinterstore sunionstore sdiffstore zdiffstore zinterstore zunionstore \
+        "move smove sinterstore sunionstore sdiffstore zdiffstore zinterstore zunionstore \
          zrangestore",
         NO_MULTI_KEY,
     ),
+    ("swapdb lcs", "Kvasir has no such command. try: read and write the keys separately"),
     (
         "wait waitaof role replicaof slaveof failover psync sync replconf asking migrate",
         "replication is leaderless, and a write is acknowledged once enough replicas have stored \

@@ -61,6 +61,8 @@ impl World {
         let is_free = |node: &usize| !owners.contains(node) && !self.partition.is_given_up(*node);
         let (free, slot) = ((0..NODES).find(is_free), owners.iter().position(|one| *one == node));
         match (self.rng.below(16), free, slot) {
+            // The check of the queues allows no loss.
+            (9 | 10 | 14, ..) if self.queues.is_some() => {}
             (0..=3, Some(to), Some(slot)) => {
                 self.note("move");
                 self.partition.change(|entry, epoch| {

@@ -7,6 +7,9 @@
 //! `kvasir_core::ring::moves`.
 //!
 //! Every history must be strictly serializable, and once the faults end, every node must serve.
+//!
+//! `queues` runs scripts on collections with tiny pages through the same faults, and `rivals` checks
+//! that a script ends on a cold cache, whatever other requests do to its keys.
 
 mod clients;
 mod deposed;
@@ -14,6 +17,8 @@ mod faults;
 mod node;
 mod owners;
 mod partition;
+mod queues;
+mod rivals;
 mod world;
 
 use kvasir_journal::planted::{Bug, plant};

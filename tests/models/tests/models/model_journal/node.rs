@@ -1,8 +1,10 @@
 //! A node around its member: the volume, the order of writes and syncs, and restarts.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::rc::Rc;
 
 use bytes::Bytes;
+use kvasir_commands::Scripts;
 use kvasir_core::version::{Ballot, BatchInfo, Position};
 use kvasir_journal::effects::SenderId;
 use kvasir_journal::{Journal, Standing, Write};
@@ -41,7 +43,8 @@ pub struct Node {
     pub paused_until: u64,
     pub stalled_until: u64,
     pub skew_ms: u64,
-    cache_bytes: usize,
+    pub cache_bytes: usize,
+    scripts: Rc<Scripts>,
 }
 
 pub struct NodeHost {
@@ -50,6 +53,7 @@ pub struct NodeHost {
     epoch: u64,
     generation: u64,
     incarnation: u64,
+    scripts: Rc<Scripts>,
 }
 
 impl Host for NodeHost {
@@ -71,6 +75,14 @@ impl Host for NodeHost {
 
     fn incarnation(&self, _: u8) -> u64 {
         self.incarnation
+    }
+
+    fn name_seed(&self) -> u64 {
+        0
+    }
+
+    fn scripts(&self) -> &Scripts {
+        &self.scripts
     }
 
     fn check_store(&self, _: &Key, _: u64) -> Result<(), Refusal> {
@@ -99,6 +111,7 @@ impl Node {
             paused_until: 0,
             stalled_until: 0,
             skew_ms: [0, 0, 400, 100_000][rng.below(4)],
+            scripts: Rc::default(),
             cache_bytes: [0, 0, 1 << 20][rng.below(3)],
         }
     }
@@ -134,7 +147,8 @@ impl World {
         let forgets = self.weakness == Some(Weakness::ForgetPromise);
         let promise = if forgets { Ballot::default() } else { one.disk.promise };
         let sender = SenderId { node: id(node), life: one.disk.boot, nonce };
-        let limits = Limits { cache_bytes: one.cache_bytes, value_max_bytes: 1 << 20 };
+        let limits =
+            Limits { cache_bytes: one.cache_bytes, value_max_bytes: 1 << 20, page_bytes: 96 };
         one.member = Some(Member::new(sender, promise, limits, routing, self.now_ms));
         (one.journal, one.unsynced_promise) = (one.disk.journal.clone(), None);
         one.is_disk_busy = false;
@@ -199,6 +213,7 @@ impl World {
             epoch: entry.version,
             generation: self.generation,
             incarnation: entry.incarnation,
+            scripts: one.scripts.clone(),
         };
         Some(call(one.member.as_mut()?, &host))
     }
@@ -211,7 +226,15 @@ impl World {
         out.messages.iter().for_each(|(to, message)| self.send(node, index(*to), message));
         out.loads.into_iter().for_each(|load| self.begin_load(node, load));
         out.stores.into_iter().for_each(|store| self.begin_store(node, store));
-        out.answers.into_iter().for_each(|(client, answer)| self.finish_request(client, answer));
+        self.queues
+            .iter_mut()
+            .for_each(|client| client.dead_roots.extend_from_slice(&out.dead_roots));
+        for (client, answer) in out.answers {
+            match &mut self.queues {
+                Some(jobs) => jobs.finish(client, answer, self.now_ms),
+                None => self.finish_request(client, answer),
+            }
+        }
         let one = &mut self.nodes[node];
         one.unapplied.extend(out.writes);
         let has_work = one.needs_load || one.applied > 0 || !one.unapplied.is_empty();

@@ -115,9 +115,12 @@ impl World {
         let acceptors = self.partition.entry(job.document).acceptors();
         let has_replied = |node| job.replied[index(node)];
         let is_done = match &mut job.work {
-            Work::Load(_, highest) => {
+            Work::Load(load, highest) => {
                 *highest = merge(highest, record);
-                self.weakness == Some(Weakness::LoadOne) || acceptors.is_read_majority(has_replied)
+                let found = Versioned::rank(record).map(|(_, version)| version);
+                (found.is_some() && found == load.version)
+                    || self.weakness == Some(Weakness::LoadOne)
+                    || acceptors.is_read_majority(has_replied)
             }
             Work::Store(_) => {
                 self.weakness == Some(Weakness::StoreOne)

@@ -11,6 +11,7 @@ use super::clients::Clients;
 use super::node::Node;
 use super::owners::{OwnerMessage, QuorumJob};
 use super::partition::Partition;
+use super::queues::Queues;
 
 pub const NODES: usize = 5;
 pub const WRONG_RESULT: &str = "wrong result";
@@ -28,7 +29,7 @@ pub const EVENTS: [&str; 11] = [
     "relay",
     "unknown outcome",
 ];
-const FAULTS_END_MS: u64 = 6_000;
+pub const FAULTS_END_MS: u64 = 6_000;
 /// From then on, no request may fail.
 pub const FAULT_FREE_MS: u64 = FAULTS_END_MS + 6_000;
 pub const END_MS: u64 = FAULT_FREE_MS + 1_000;
@@ -74,6 +75,8 @@ pub struct World {
     pub jobs: BTreeMap<u64, QuorumJob>,
     pub last_job: u64,
     pub clients: Clients,
+    /// If present, it takes their place.
+    pub queues: Option<Queues>,
     /// Until when messages from one node to another are lost, and until when they are held up.
     pub cut_until: [[u64; NODES]; NODES],
     pub held_until: [[u64; NODES]; NODES],
@@ -108,6 +111,7 @@ impl World {
             jobs: BTreeMap::new(),
             last_job: 0,
             clients: Clients::new(seed % 16 == 7),
+            queues: None,
             cut_until: Default::default(),
             held_until: Default::default(),
             seen: BTreeMap::new(),
@@ -227,6 +231,7 @@ impl World {
                 return;
             }
             Event::Disk { boot } => self.step_disk(node, boot),
+            Event::Client if self.queues.is_some() => self.use_queues(node),
             Event::Client => self.start_request(node),
         }
         self.poll(node, is_tick);

@@ -4,6 +4,7 @@
 //!
 //! A new kind of request gets a row in `table.rs`. Needs root on Linux, for the memory cgroups.
 
+mod long_list;
 mod table;
 mod wire;
 
@@ -115,7 +116,7 @@ fn largest_requests_to_a_serial_database_fit_in_one_gib() {
     run(async {
         let (_groups, mut cluster) = limited_cluster(&["redis.serial_by_default=true"]).await;
         let values = Values::new();
-        for request in values.initial_strings() {
+        for request in values.initial_redis_keys() {
             send_alone(&mut cluster, "an initial write", &request).await;
         }
         for row in table::serial_rows() {

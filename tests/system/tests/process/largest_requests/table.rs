@@ -78,24 +78,26 @@ pub const ROWS: &[Row] = &[
 
 /// The rows of [`ROWS`] that also run on a database of mode `serial`, after [`SERIAL_ROWS`].
 #[rustfmt::skip]
-const ON_STRINGS: &[&str] = &[
+const ALSO_SERIAL: &[&str] = &[
     "GET", "GETRANGE", "MGET", "EXISTS of most keys", "STRLEN, TYPE, TTL and MEMORY USAGE", "SCAN",
     "KEYS and DBSIZE", "SET", "MSET", "SETRANGE", "APPEND", "EXPIRE", "GETEX",
     "GETEX that is read late", "WATCH and MULTI", "COPY", "COPY in a transaction", "RENAME", "DEL",
-    "FLUSHDB",
+    "whole collections", "combined collections", "scans and samples", "HSET, SADD, ZADD and RPUSH",
+    "script", "SADD of most members", "reads of most members", "FLUSHDB",
 ];
 
 #[rustfmt::skip]
 const SERIAL_ROWS: &[Row] = &[
     ("MSETNX", |values, _| redis_with("MSETNX", &values.fields)),
     ("WATCH of most keys", |values, _| redis_with("WATCH", &values.channels)),
+    ("stored combinations and copies", |_, n| redis(&["SUNIONSTORE out-# set set", "COPY hash out-# REPLACE", "SORT list ALPHA STORE out-#"][n % 3].replace('#', &(n % 8).to_string()))),
     ("pipeline of reads", |_, n| pipeline((n..n + STRINGS).map(|n| redis(&format!("STRLEN {}", string(n)))))),
     ("transaction on two strings", |_, n| transaction(&[&format!("GET {}", string(n)), &format!("EXPIRE {} 100000", string(n + 1))])),
 ];
 
 pub fn serial_rows() -> Vec<Row> {
-    let shared = ROWS.iter().filter(|(name, _)| ON_STRINGS.contains(name));
-    assert_eq!(shared.clone().count(), ON_STRINGS.len());
+    let shared = ROWS.iter().filter(|(name, _)| ALSO_SERIAL.contains(name));
+    assert_eq!(shared.clone().count(), ALSO_SERIAL.len());
     SERIAL_ROWS.iter().chain(shared).copied().collect()
 }
 
@@ -171,17 +173,17 @@ impl Values {
         pipeline([redis(&format!("DEL {key}")), redis_with(&format!("{command} {key}"), elements)])
     }
 
-    pub fn initial_strings(&self) -> impl Iterator<Item = Request> {
-        (0..STRINGS).map(|n| redis_with(&format!("SET {}", string(n)), &self.string))
+    pub fn initial_redis_keys(&self) -> impl Iterator<Item = Request> {
+        let strings = (0..STRINGS).map(|n| redis_with(&format!("SET {}", string(n)), &self.string));
+        let collections = ["hash", "set", "zset", "list"].into_iter().enumerate();
+        strings.chain(collections.map(|(kind, key)| self.fill(kind, key)))
     }
 
     pub fn initial_writes(&self) -> Vec<Request> {
-        let collections = ["hash", "set", "zset", "list"].into_iter().enumerate();
         let value = |n| self.noise.slice(n..n + VALUE_DEFAULT_MAX_BYTES - 1_000);
         let values = (0..VALUES).map(|n| http(&format!("PUT /v1/kv/values/{n}"), &self.value));
         let count = SIBLING_KEYS * VALUE_HARD_MAX_BYTES / VALUE_DEFAULT_MAX_BYTES;
         let siblings = (0..count).map(|n| http(&format!("PUT {}", siblings(n)), &value(n)));
-        let collections = collections.map(|(kind, key)| self.fill(kind, key));
-        self.initial_strings().chain(collections).chain(values).chain(siblings).collect()
+        self.initial_redis_keys().chain(values).chain(siblings).collect()
     }
 }

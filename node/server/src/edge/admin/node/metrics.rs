@@ -60,6 +60,6 @@ pub fn collect(
     page.notifications(&shared.http_stats, &shared.redis_stats, &shared.coordination);
     page.store(&replica.store().stats());
     page.collections(replica.store().decoded_stats(), &replica.collections);
-    page.journal(shared.shard.status());
+    page.journal(shared.shard.status(), shared.shard.cleanup());
     page
 }

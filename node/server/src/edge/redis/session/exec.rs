@@ -23,9 +23,9 @@ use super::super::watch::Watch;
 use super::{QueuedCommand, Session};
 use crate::backpressure::UnreadBytes;
 use crate::coordinator::{LinkedRequest, LinkedResult, LinkedStep, RequestError, TransferError};
-use crate::glob::Matcher;
 use crate::planted::{Bug, is_planted};
 use crate::time_slice::pause;
+use kvasir_core::glob::Matcher;
 
 /// A transaction's commands, checked and sorted by how they run. All are identified by position.
 #[derive(Default)]

@@ -9,7 +9,7 @@ use super::Session;
 /// `WATCH` checks for itself, because its failure must also stop the next `EXEC`.
 fn needs_data(command: &Command) -> bool {
     match command.run {
-        Run::Keys(_) | Run::Pop(_) | Run::Script => true,
+        Run::Keys(_) | Run::Pop(_) | Run::Script | Run::Serial => true,
         Run::Publish => false,
         Run::Session => {
             ["write", "readonly"].contains(&command.flag)

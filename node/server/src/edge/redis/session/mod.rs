@@ -8,6 +8,7 @@ mod exec;
 mod loading;
 mod pubsub;
 mod serial;
+mod serial_call;
 mod settings;
 mod setup;
 mod slow_log;
@@ -22,8 +23,8 @@ use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::auth::{ClientAuth, required_rights};
-use super::codec::RedisReply;
-use super::command::{CommandPlan, database, value_too_long};
+use super::codec::{FREE_ARGUMENTS, RedisReply};
+use super::command::{CommandPlan, command_too_long, database};
 use super::pop::MultiPop;
 use super::rename::Transfer;
 use super::reply_buffer::ReplyBuffer;
@@ -40,6 +41,7 @@ use crate::pubsub::{PublishReceipt, Subscriber};
 use crate::remote::RemoteClient;
 use crate::time_slice::pause;
 use blocking::Blocked;
+use serial_call::SerialCall;
 
 pub use settings::Settings;
 use slow_log::Company;
@@ -48,17 +50,17 @@ use slow_log::Company;
 enum QueuedCommand {
     Keys(&'static str, CommandPlan),
     /// A command on keys in a database of mode `serial`.
-    Serial(&'static kvasir_commands::Command, Vec<Bytes>),
+    Serial(SerialCall<'static>),
     Session(Vec<Bytes>),
     /// A command with invalid arguments. The rest of the transaction still runs.
     Invalid(&'static str, RedisReply),
 }
 
 /// A parsed command. A script is planned later, because its source may have to be fetched.
-enum ParsedCommand {
+enum ParsedCommand<'a> {
     Ready(QueuedCommand),
     /// Like [`QueuedCommand::Serial`], outside a transaction.
-    Serial(&'static kvasir_commands::Command),
+    Serial(SerialCall<'a>),
     Script(&'static str),
     /// A pop that waits or has several keys, outside a transaction.
     Pop(&'static str, MultiPop),
@@ -70,7 +72,7 @@ impl QueuedCommand {
     fn operation(&self) -> Operation {
         match self {
             Self::Keys(_, planned) => key_operation(planned),
-            Self::Serial(command, _) => serial::operation(command),
+            Self::Serial(call) => call.operation(),
             Self::Session(args) => session_operation(&args[0]),
             Self::Invalid(..) => Operation::Other,
         }
@@ -79,14 +81,14 @@ impl QueuedCommand {
     fn keys(&self) -> impl Iterator<Item = &Bytes> {
         let steps = if let Self::Keys(_, planned) = self { &planned.steps[..] } else { &[] };
         // These are not only its keys, but the first one is.
-        let args = if let Self::Serial(_, args) = self { &args[1..] } else { &[] };
+        let args = if let Self::Serial(call) = self { &call.args[1..] } else { &[] };
         steps.iter().map(|(key, _)| key).chain(args)
     }
 
     fn name(&self) -> &'static str {
         match self {
             Self::Keys(name, _) | Self::Invalid(name, _) => name,
-            Self::Serial(command, _) => command.name,
+            Self::Serial(call) => call.command.name,
             Self::Session(args) => find(&args[0]).map_or("", |command| command.name),
         }
     }
@@ -164,16 +166,19 @@ impl Session {
         let (mut pending, mut published) = ((SmallVec::new(), Vec::new()), Vec::new());
         let mut calls = SmallVec::new();
         for args in &commands {
-            let parsed = self.parse(port, args);
+            let parsed = match self.parse(port, args) {
+                Ok(ParsedCommand::Script(name)) => Box::pin(self.eval(port, name, args)).await,
+                parsed => parsed,
+            };
             if !calls.is_empty() && !matches!(parsed, Ok(ParsedCommand::Serial(_))) {
                 self.run_serial(port, &mut calls, out, stats).await;
             }
             let parsed = match parsed {
-                Ok(ParsedCommand::Serial(command)) => {
+                Ok(ParsedCommand::Serial(call)) => {
                     self.flush_published(port, &mut published, out, stats).await;
                     self.run_pending(port, &mut pending, out, stats).await;
-                    stats.received(serial::operation(command), args);
-                    calls.push((command, &args[..]));
+                    stats.received(call.operation(), args);
+                    calls.push(call);
                     continue;
                 }
                 Ok(ParsedCommand::Publish) => {
@@ -189,9 +194,7 @@ impl Session {
                     self.log_if_slow(port, args, Company::default(), stats);
                     continue;
                 }
-                Ok(ParsedCommand::Script(command)) => {
-                    Box::pin(self.eval(port, command, args)).await
-                }
+                Ok(ParsedCommand::Script(_)) => unreachable!("it has its source"),
                 Ok(ParsedCommand::Ready(queued)) => Ok(queued),
                 Err(reply) => Err(reply),
             };
@@ -309,9 +312,13 @@ impl Session {
         }
     }
 
-    fn parse(&self, port: &RedisPort, args: &[Bytes]) -> Result<ParsedCommand, RedisReply> {
+    fn parse<'a>(
+        &self,
+        port: &RedisPort,
+        args: &'a [Bytes],
+    ) -> Result<ParsedCommand<'a>, RedisReply> {
         let Some(name) = args.first() else {
-            return Err(value_too_long(port.value_max_bytes));
+            return Err(command_too_long(port.value_max_bytes));
         };
         let command: &Command =
             find(name).ok_or_else(|| error(unsupported::error_message(&args[0])))?;
@@ -323,6 +330,10 @@ impl Session {
         self.check_loaded(port, command)?;
         if let Some(parsed) = self.parse_serial(port, (command, args))? {
             return Ok(parsed);
+        } else if args.len() > FREE_ARGUMENTS {
+            return Err(error(format!(
+                "ERR this command is limited to {FREE_ARGUMENTS} arguments. try: several commands"
+            )));
         }
         Ok(ParsedCommand::Ready(match command.run {
             Run::Keys(plan) => match plan(args, port.now_ms()) {
@@ -350,28 +361,41 @@ impl Session {
                 Err(reply) => QueuedCommand::Invalid(command.name, reply),
             },
             Run::Script => return Ok(ParsedCommand::Script(command.name)),
+            Run::Serial => return Err(error(unsupported::error_message(name))),
             Run::Publish if self.queue.is_none() => return Ok(ParsedCommand::Publish),
             Run::Session | Run::Publish => QueuedCommand::Session(args.to_vec()),
         }))
     }
 
     /// Plans a script. It needs the read right, and may write only with the write right.
-    async fn eval(
+    async fn eval<'a>(
         &self,
         port: &RedisPort,
         command: &'static str,
-        args: &[Bytes],
-    ) -> Result<QueuedCommand, RedisReply> {
+        args: &'a [Bytes],
+    ) -> Result<ParsedCommand<'a>, RedisReply> {
         pause().await;
-        let is_open = port.access.is_open();
+        let (is_open, is_serial) = (port.access.is_open(), self.selects_serial(port));
+        let database = self.queued_database.filter(|_| is_serial).unwrap_or(self.database);
         if !is_open {
-            self.client_auth.authorize(&port.access, command, (self.database, Rights::READ))?;
+            self.client_auth.authorize(&port.access, command, (database, Rights::READ))?;
         }
-        let may_write = is_open || self.client_auth.may_write(&port.access, self.database);
-        Ok(match port.eval((command, args), may_write, &self.queued_scripts).await {
+        let has_right = is_open || self.client_auth.may_write(&port.access, database);
+        let planned = match port.source_of((command, args), &self.queued_scripts).await {
+            Ok((source, may_write)) if is_serial => {
+                return Ok(self.parsed_serial(SerialCall::script(
+                    args,
+                    source,
+                    may_write && has_right,
+                )));
+            }
+            Ok((source, may_write)) => port.eval(args, source, may_write && has_right),
+            Err(reply) => Err(reply),
+        };
+        Ok(ParsedCommand::Ready(match planned {
             Ok(planned) => QueuedCommand::Keys(command, planned),
             Err(reply) => QueuedCommand::Invalid(command, reply),
-        })
+        }))
     }
 
     fn authorize(

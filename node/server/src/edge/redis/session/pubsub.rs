@@ -40,7 +40,7 @@ fn name(name: &[u8]) -> Result<Bytes, RedisReply> {
 
 /// Whether a topic targets keyspace notifications, which Kvasir never sends.
 fn is_for_keyspace_events(Topic { is_pattern, name }: &Topic) -> bool {
-    let literal = if *is_pattern { crate::glob::literal_prefix(name) } else { name.clone() };
+    let literal = if *is_pattern { kvasir_core::glob::literal_prefix(name) } else { name.clone() };
     // Also catch patterns such as `__key*__:*`.
     let is_open_ended = literal.len() < name.len() && literal.starts_with(b"__key");
     [b"__keyspace@", b"__keyevent@"].iter().any(|prefix| {

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_commands::{Command, Outcome, Reply, RequestBuilder, Stamp, is_valid_key};
+use kvasir_commands::{Outcome, Reply, RequestBuilder, Stamp, is_valid_key};
 use kvasir_core::access::Rights;
 use kvasir_shard::{Failure, Refusal, RequestResult};
 use smallvec::SmallVec;
@@ -15,12 +15,12 @@ use super::super::command::{bad_key, database};
 use super::super::reply_buffer::ReplyBuffer;
 use super::super::run::RedisPort;
 use super::super::stats::PipelineStats;
-use super::super::table::{self, Run};
+use super::super::table::{self, Run, is_blocking};
+use super::serial_call::SerialCall;
 use super::slow_log::Company;
 use super::{ParsedCommand, QueuedCommand, Session, error};
 use crate::diagnosis::waits::{self, Cause};
 use crate::edge::admission::weight_of_keys;
-use crate::edge::stats::Operation;
 
 /// A pipeline's request takes no further command beyond this size.
 const PIPELINE_BYTES: usize = 1 << 20;
@@ -32,8 +32,6 @@ const WATCHED_MAX_BYTES: usize = 4 << 20;
 /// The memory of a watched key, apart from its name.
 const WATCH_BYTES: usize = 64;
 
-pub(super) type Call<'a> = (&'static Command, &'a [Bytes]);
-
 /// The keys that a session watches, each with its database.
 #[derive(Default)]
 pub(super) struct Stamps {
@@ -44,14 +42,6 @@ pub(super) struct Stamps {
 impl Stamps {
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
-    }
-}
-
-pub(super) fn operation(command: &Command) -> Operation {
-    match command.name {
-        "del" | "unlink" | "getdel" => Operation::Delete,
-        _ if command.may_write() => Operation::Put,
-        _ => Operation::Get,
     }
 }
 
@@ -75,8 +65,9 @@ impl From<Failure> for RedisReply {
             Failure::Refused(Refusal::DiskFull) => {
                 format!("MISCONF nothing was stored: {}. try: delete keys", Refusal::DiskFull)
             }
-            Failure::Refused(refusal) if refusal.is_for_size() => {
-                format!("ERR not run: {refusal}. try: fewer keys or commands at a time")
+            Failure::Refused(Refusal::TooLarge(line)) => line,
+            Failure::Refused(Refusal::SlowLoads) => {
+                format!("NOTRUN {}. try: again, since some are cached now", Refusal::SlowLoads)
             }
             Failure::Refused(refusal) => format!("NOTRUN {refusal}. try: kvasir status"),
         })
@@ -87,13 +78,17 @@ impl From<Failure> for RedisReply {
 enum Failed {
     /// It was too large, so its commands may still run one by one.
     Size(RedisReply),
+    /// It has to be repeated with the sources of its scripts.
+    UnknownScript,
     Other(RedisReply),
 }
 
 impl From<Failed> for RedisReply {
     fn from(failed: Failed) -> Self {
-        let (Failed::Size(reply) | Failed::Other(reply)) = failed;
-        reply
+        match failed {
+            Failed::Size(reply) | Failed::Other(reply) => reply,
+            Failed::UnknownScript => Failure::Refused(Refusal::UnknownScript).into(),
+        }
     }
 }
 
@@ -108,12 +103,24 @@ fn to_reply(reply: Option<Reply>) -> RedisReply {
 }
 
 impl Session {
+    /// Whether the next command is for a database of mode `serial`.
+    pub(super) fn selects_serial(&self, port: &RedisPort) -> bool {
+        port.serial_databases() >> self.queued_database.unwrap_or(self.database) & 1 == 1
+    }
+
+    pub(super) fn parsed_serial<'a>(&self, call: SerialCall<'a>) -> ParsedCommand<'a> {
+        match self.queue {
+            Some(_) => ParsedCommand::Ready(QueuedCommand::Serial(call.into_owned())),
+            None => ParsedCommand::Serial(call),
+        }
+    }
+
     /// Checks a command that involves a database of mode `serial`. Returns `None` for any other.
-    pub(super) fn parse_serial(
+    pub(super) fn parse_serial<'a>(
         &self,
         port: &RedisPort,
-        (known, args): (&table::Command, &[Bytes]),
-    ) -> Result<Option<ParsedCommand>, RedisReply> {
+        (known, args): (&table::Command, &'a [Bytes]),
+    ) -> Result<Option<ParsedCommand<'a>>, RedisReply> {
         let serial = port.serial_databases();
         if serial == 0 {
             return Ok(None);
@@ -122,19 +129,19 @@ impl Session {
         let is_mixed = |other: u8| is_serial(other) != is_serial(self.database);
         let selected = self.queued_database.unwrap_or(self.database);
         let Some(command) = kvasir_commands::find(&args[0]) else {
-            return match known.run {
-                Run::Keys(_) | Run::Pop(_) | Run::Script if is_serial(selected) => {
-                    Err(error(format!(
-                        "ERR '{}' is not supported in a database of mode serial, which has only strings",
-                        known.name
-                    )))
-                }
-                _ if known.name == "select" && self.queue.is_some() => {
-                    database(&args[1]).is_ok_and(is_mixed).then(mixed_modes).map_or(Ok(None), Err)
-                }
-                _ => Ok(None),
-            };
+            let selects = known.name == "select" && self.queue.is_some();
+            let is_refused = selects && database(&args[1]).is_ok_and(is_mixed);
+            return if is_refused { Err(mixed_modes()) } else { Ok(None) };
         };
+        if matches!(known.run, Run::Script) {
+            return Ok(is_serial(selected).then_some(ParsedCommand::Script(known.name)));
+        } else if is_serial(selected) && self.queue.is_none() && is_blocking(&args[0]) {
+            return Err(error(format!(
+                "ERR '{}' is not supported in a database of mode serial, which cannot wait for an \
+                 element. try: LMPOP, ZMPOP or LMOVE",
+                known.name
+            )));
+        }
         for (database, rights) in command.rights(selected, args) {
             if is_mixed(database) {
                 return Err(mixed_modes());
@@ -142,10 +149,7 @@ impl Session {
                 self.client_auth.authorize(&port.access, command.name, (database, rights))?;
             }
         }
-        Ok(is_serial(selected).then(|| match self.queue {
-            Some(_) => ParsedCommand::Ready(QueuedCommand::Serial(command, args.to_vec())),
-            None => ParsedCommand::Serial(command),
-        }))
+        Ok(is_serial(selected).then(|| self.parsed_serial(SerialCall::new(command, args))))
     }
 
     /// Sends a request that uses these databases, as a set of bits.
@@ -187,9 +191,8 @@ impl Session {
                 port.stats.count_lookups(replies.hits, replies.misses);
                 Ok(Some(replies))
             }
-            Err(Failure::Refused(refusal)) if refusal.is_for_size() => {
-                Err(Failed::Size(Failure::Refused(refusal).into()))
-            }
+            Err(Failure::Refused(Refusal::TooLarge(line))) => Err(Failed::Size(error(line))),
+            Err(Failure::Refused(Refusal::UnknownScript)) => Err(Failed::UnknownScript),
             Err(failure) => {
                 // Later commands must not overtake one that may still run, nor each wait as long.
                 self.has_failed =
@@ -203,16 +206,16 @@ impl Session {
     pub(super) async fn run_serial(
         &mut self,
         port: &RedisPort,
-        calls: &mut SmallVec<Call<'_>, 4>,
+        calls: &mut SmallVec<SerialCall<'_>, 4>,
         out: &mut ReplyBuffer,
         stats: &mut PipelineStats<'_>,
     ) {
-        let (mut rest, mut count_max) = (&calls[..], usize::MAX);
+        let (mut rest, mut count_max, mut needs_sources) = (&calls[..], usize::MAX, false);
         while !rest.is_empty() {
             let (mut request, mut databases) = (RequestBuilder::new(self.resp3), 0);
-            for (command, args) in rest.iter().take(count_max) {
+            for call in rest.iter().take(count_max) {
                 if request.size_bytes() < PIPELINE_BYTES {
-                    databases |= add(&mut request, self.database, (command, args));
+                    databases |= call.add_to(&mut request, self.database, needs_sources);
                 }
             }
             let (sent, later) = rest.split_at(request.len());
@@ -221,18 +224,22 @@ impl Session {
                     count_max = 1;
                     continue;
                 }
+                Err(Failed::UnknownScript) if !needs_sources => {
+                    needs_sources = true;
+                    continue;
+                }
                 result => result.map_err(RedisReply::from),
             };
-            for (command, args) in sent {
+            for call in sent {
                 let reply = match &mut replies {
                     Ok(replies) => to_reply(replies.as_mut().and_then(Iterator::next)),
                     Err(failure) => failure.clone(),
                 };
-                stats.completed_as(&args[0], operation(command), &reply);
-                self.write_reply(operation(command), &reply, out, stats);
+                stats.completed_as(&call.args[0], call.operation(), &reply);
+                self.write_reply(call.operation(), &reply, out, stats);
             }
             let company = Company { others: sent.len() - 1, first_key: None };
-            self.log_if_slow(port, sent[0].1, company, stats);
+            self.log_if_slow(port, &sent[0].args, company, stats);
             rest = later;
         }
         calls.clear();
@@ -279,18 +286,17 @@ impl Session {
         let parts = queue.split_inclusive(|queued| matches!(queued.name(), "flushdb" | "flushall"));
         // An empty transaction still checks its watched keys.
         for part in parts.chain(queue.is_empty().then_some(&[][..])) {
-            let (request, databases) = self.build(part, std::mem::take(&mut stamps));
-            let outcome = match request.size_bytes() {
-                _ if request.is_empty() => Ok(None),
-                ..=TRANSACTION_MAX_BYTES => match self.request(port, request, databases).await {
-                    Ok(None) => return Err(RedisReply::NullArray),
-                    outcome => outcome.map_err(RedisReply::from),
-                },
-                _ => Err(Failure::Refused(Refusal::WritesTooMuch(TRANSACTION_MAX_BYTES)).into()),
-            };
+            let stamps = std::mem::take(&mut stamps);
+            let mut outcome = self.request_queue(port, (part, &stamps), false).await;
+            if matches!(outcome, Err(Failed::UnknownScript)) {
+                outcome = self.request_queue(port, (part, &stamps), true).await;
+            }
             let mut outcome = match outcome {
-                Err(failure) if replies.is_empty() => return Err(failure),
-                outcome => outcome,
+                Ok(Some(Outcome::Aborted)) => return Err(RedisReply::NullArray),
+                Ok(Some(Outcome::Replies(items))) => Ok(Some(items)),
+                Ok(None) => Ok(None),
+                Err(failure) if replies.is_empty() => return Err(failure.into()),
+                Err(failure) => Err(RedisReply::from(failure)),
             };
             for queued in part {
                 replies.push(match (queued, &mut outcome) {
@@ -298,6 +304,7 @@ impl Session {
                     (QueuedCommand::Session(args), _) => {
                         self.run_queued(port, args, &port.new_reply_counter(), stats).await
                     }
+                    (QueuedCommand::Invalid(_, reply), _) => reply.clone(),
                     (_, Ok(items)) => to_reply(items.as_mut().and_then(Iterator::next)),
                 });
             }
@@ -305,18 +312,23 @@ impl Session {
         Ok(replies)
     }
 
-    /// Returns the request for a transaction, and the databases that it uses.
-    fn build(&self, queue: &[QueuedCommand], stamps: Stamps) -> (RequestBuilder, u16) {
+    /// Sends the request for a transaction. Returns `None` if that needs none.
+    async fn request_queue(
+        &mut self,
+        port: &RedisPort,
+        (queue, stamps): (&[QueuedCommand], &Stamps),
+        needs_sources: bool,
+    ) -> Result<Option<Outcome>, Failed> {
         let (mut request, mut selected, mut databases) =
             (RequestBuilder::new(self.resp3), self.database, 0);
-        for (database, key, stamp) in stamps.keys {
-            request.require(database, &key, stamp);
+        for (database, key, stamp) in &stamps.keys {
+            request.require(*database, key, *stamp);
             databases |= 1 << database;
         }
         for queued in queue {
             match queued {
-                QueuedCommand::Serial(command, args) => {
-                    databases |= add(&mut request, selected, (command, args))
+                QueuedCommand::Serial(call) => {
+                    databases |= call.add_to(&mut request, selected, needs_sources)
                 }
                 QueuedCommand::Session(args) if queued.name() == "select" => {
                     selected = database(&args[1]).unwrap_or(selected);
@@ -324,12 +336,14 @@ impl Session {
                 _ => {}
             }
         }
-        (request, databases)
+        if request.is_empty() {
+            return Ok(None);
+        } else if request.size_bytes() > TRANSACTION_MAX_BYTES {
+            return Err(Failed::Size(error(format!(
+                "ERR the transaction exceeds {TRANSACTION_MAX_BYTES} bytes. try: a shorter one"
+            ))));
+        }
+        let replies = self.request(port, request, databases).await?;
+        Ok(Some(replies.map_or(Outcome::Aborted, Outcome::Replies)))
     }
-}
-
-/// Adds a command to a request, and returns the databases that it uses.
-fn add(request: &mut RequestBuilder, database: u8, (command, args): Call<'_>) -> u16 {
-    request.command(database, command, args);
-    command.rights(database, args).fold(1 << database, |all, (used, _)| all | 1 << used)
 }

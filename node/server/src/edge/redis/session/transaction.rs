@@ -140,6 +140,7 @@ impl Session {
         let is_serial = port.serial_databases() >> self.database & 1 == 1;
         let is_other = |queued: &QueuedCommand| match queued {
             QueuedCommand::Session(_) => false,
+            QueuedCommand::Invalid(name, _) if name.starts_with("eval") => false,
             _ => matches!(queued, QueuedCommand::Serial(..)) != is_serial,
         };
         if queue.iter().any(is_other)

@@ -48,6 +48,11 @@ impl Matcher {
         self.try_match(pattern, text) == Ok(true)
     }
 
+    /// Returns how much of the default budget is used up.
+    pub fn spent(&self) -> usize {
+        COMMAND_STEPS.saturating_sub(self.steps.unwrap_or(0))
+    }
+
     /// Fails if the budget ran out before every text was compared.
     pub fn finish(self) -> Result<(), BudgetExceeded> {
         self.steps.map(drop).ok_or(BudgetExceeded)
@@ -218,7 +223,7 @@ fn accepts(token: &[u8], byte: u8) -> bool {
 /// Returns a prefix that all matching texts share.
 pub fn literal_prefix(pattern: &[u8]) -> Bytes {
     let end = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
-    Bytes::copy_from_slice(&pattern[..end.min(kvasir_core::limits::KEY_MAX_BYTES)])
+    Bytes::copy_from_slice(&pattern[..end.min(crate::limits::KEY_MAX_BYTES)])
 }
 
 #[cfg(test)]

@@ -1,0 +1,148 @@
+//! The pops from the first of several lists or sorted sets. Those with a timeout do not wait here,
+//! as in a transaction or script of Redis.
+
+use bytes::Bytes;
+use kvasir_core::version::RedisType::{self, List, SortedSet};
+use kvasir_pages::Direction::{self, Backward, Forward};
+
+use crate::call::{Call, at_least, keyword};
+use crate::collection::{Collection, take};
+use crate::error::{CommandError, CommandResult};
+use crate::lists::{self, ENDS};
+use crate::sorted_sets::reply_popped;
+
+/// Parses the optional count after a pop's key.
+pub(crate) fn pop_count(
+    args: &[Bytes],
+    too_many: impl FnOnce() -> CommandError,
+) -> CommandResult<Option<usize>> {
+    match args {
+        [_, _] => Ok(None),
+        [_, _, count] => {
+            at_least(0, count, "ERR value is out of range, must be positive").map(Some)
+        }
+        _ => Err(too_many()),
+    }
+}
+
+struct Pop<'a> {
+    keys: &'a [Bytes],
+    kind: RedisType,
+    end: Direction,
+    /// Present if the reply has an array of items, as that of `LMPOP` does.
+    count: Option<usize>,
+}
+
+impl<'a> Pop<'a> {
+    /// Parses `numkeys key... end [COUNT count]`.
+    fn parse(args: &'a [Bytes], kind: RedisType) -> CommandResult<Self> {
+        let key_count = at_least(1, &args[0], "ERR numkeys should be greater than 0")?;
+        let Some((keys, [end, options @ ..])) = args[1..].split_at_checked(key_count) else {
+            return Err(CommandError::SYNTAX);
+        };
+        let ends = if kind == List { ENDS } else { &[("min", Forward), ("max", Backward)] };
+        let end = keyword(end, ends).ok_or(CommandError::SYNTAX)?;
+        let count = match options {
+            [] => Some(1),
+            [word, count, rest @ ..] if word.eq_ignore_ascii_case(b"count") => {
+                let count = at_least(1, count, "ERR count should be greater than 0")?;
+                rest.is_empty().then_some(count)
+            }
+            _ => None,
+        };
+        Ok(Self { keys, kind, end, count: Some(count.ok_or(CommandError::SYNTAX)?) })
+    }
+
+    fn run(&self, call: &mut Call) -> CommandResult {
+        for key in self.keys {
+            let collection = Collection::open(call, key, self.kind)?;
+            if !collection.is_empty() {
+                return self.pop(call, key, collection);
+            }
+        }
+        call.reply.null_array()
+    }
+
+    fn pop(&self, call: &mut Call, key: &Bytes, mut from: Collection) -> CommandResult {
+        let (count, is_nested) = (self.count.unwrap_or(1), self.count.is_some());
+        let ranks = take(&mut (0..from.len()), count, self.end);
+        call.reply.array(if is_nested || self.kind == List { 2 } else { 3 })?;
+        call.reply.bulk(key)?;
+        if is_nested {
+            call.reply.array(ranks.len())?;
+        }
+        if self.kind == List {
+            let values = from.pop(&mut call.data, self.end, count)?;
+            values.iter().try_for_each(|value| call.reply.bulk(value))?;
+        } else {
+            let members = from.take_members(&mut call.data, (ranks, self.end))?;
+            members.iter().try_for_each(|member| reply_popped(call, member, is_nested))?;
+        }
+        from.save(call)
+    }
+}
+
+fn check_timeout(text: &[u8]) -> CommandResult {
+    let seconds = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
+    Err(CommandError::new(match seconds.map_or(f64::NAN, |seconds| (seconds * 1_000.0).ceil()) {
+        ms if ms.is_nan() => "ERR timeout is not a float or out of range",
+        ms if ms < 0.0 => "ERR timeout is negative",
+        ms if ms >= i64::MAX as f64 => "ERR timeout is out of range",
+        _ => return Ok(()),
+    }))
+}
+
+/// Runs `NAME key... timeout`.
+fn pop_one(call: &mut Call, args: &[Bytes], kind: RedisType, end: Direction) -> CommandResult {
+    check_timeout(&args[args.len() - 1])?;
+    Pop { keys: &args[1..args.len() - 1], kind, end, count: None }.run(call)
+}
+
+/// Runs `NAME timeout numkeys key... end [COUNT count]`.
+fn pop_many(call: &mut Call, args: &[Bytes], kind: RedisType) -> CommandResult {
+    let pop = Pop::parse(&args[2..], kind)?;
+    check_timeout(&args[1])?;
+    pop.run(call)
+}
+
+pub(crate) fn lmpop(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    Pop::parse(&args[1..], List)?.run(call)
+}
+
+pub(crate) fn zmpop(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    Pop::parse(&args[1..], SortedSet)?.run(call)
+}
+
+pub(crate) fn blmpop(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    pop_many(call, args, List)
+}
+
+pub(crate) fn bzmpop(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    pop_many(call, args, SortedSet)
+}
+
+pub(crate) fn blpop(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    pop_one(call, args, List, Forward)
+}
+
+pub(crate) fn brpop(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    pop_one(call, args, List, Backward)
+}
+
+pub(crate) fn bzpopmin(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    pop_one(call, args, SortedSet, Forward)
+}
+
+pub(crate) fn bzpopmax(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    pop_one(call, args, SortedSet, Backward)
+}
+
+pub(crate) fn blmove(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    check_timeout(&args[5])?;
+    lists::lmove(call, args)
+}
+
+pub(crate) fn brpoplpush(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    check_timeout(&args[3])?;
+    lists::rpoplpush(call, args)
+}

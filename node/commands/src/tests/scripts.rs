@@ -1,0 +1,91 @@
+//! Scripts on any keys. The language has its own tests, in `kvasir-script`.
+
+use kvasir_script::sha1_hex;
+
+use super::{LIMITS, MemoryKeyspace, request, text};
+use crate::{Limits, Stopped};
+
+#[test]
+fn script_uses_undeclared_keys_and_keeps_its_writes_after_an_error() {
+    let add = "local~id=redis.call('incr','ids')~redis.call('hset','job:'..id,'data',ARGV[1])~\
+               return~{id,redis.call('rpush',KEYS[1],id),redis.call('hgetall','job:'..id)}";
+    let mut keyspace = MemoryKeyspace::new();
+    keyspace.expect(&[(&format!("eval {add} 1 queue x"), "*3 :1 :1 *2 $4 data $1 x")]);
+    let failing = request("eval redis.call('set','a',1)redis.call('incr','queue') 0; get a");
+    let reply = text(keyspace.replies(&failing));
+    assert!(reply.starts_with("-WRONGTYPE") && reply.ends_with(" $1 1"), "{reply}");
+}
+
+#[test]
+fn script_stays_within_its_database_and_its_rights() {
+    let call = |name: &str, args: &str| format!("{name} return~redis.pcall(unpack(ARGV)) 0 {args}");
+    let other = "-ERR another database is not allowed from script";
+    let read_only = "-NOPERM this script may not write: the user lacks the permission, or it was \
+                     run read-only";
+    MemoryKeyspace::new().expect(&[("set k v", "+OK")]).expect_unchanged(&[
+        (&call("eval", "move k 1"), other),
+        (&call("eval", "copy k k db 1"), other),
+        (&call("eval", "eval return 0"), "-ERR This Redis command is not allowed from script"),
+        (&call("eval_ro", "del k"), read_only),
+        (&call("eval_ro", "sort none store k"), read_only),
+        (&call("eval_ro", "get k"), "$1 v"),
+    ]);
+}
+
+#[test]
+fn script_that_runs_out_of_memory_in_a_reply_stops_its_request() {
+    let limits = Limits {
+        reply_max_bytes: 64 << 20,
+        copied_max_bytes: 64 << 20,
+        work_max: 1 << 24,
+        page_bytes: 8 << 10,
+        ..LIMITS
+    };
+    let mut keyspace = MemoryKeyspace::new();
+    let elements = String::from_iter((0..200_000).map(|number| format!(" element-{number}")));
+    keyspace.run(&request(&format!("rpush l{elements}")), limits).unwrap();
+    for _ in 0..4 {
+        let stopped = keyspace.run(&request("eval redis.call('lrange','l',0,-1) 0"), limits);
+        assert!(
+            matches!(&stopped, Err(Stopped::Script(line)) if line.contains("memory limit")),
+            "{stopped:?}"
+        );
+    }
+}
+
+#[test]
+fn script_is_known_by_its_name_once_it_has_run() {
+    let (mut keyspace, source) = (MemoryKeyspace::new(), "return(41+1)");
+    let by_name = format!("evalsha {} 0", sha1_hex(source.as_bytes()).to_ascii_uppercase());
+    assert_eq!(keyspace.run(&request(&by_name), LIMITS), Err(Stopped::UnknownScript));
+    keyspace.expect(&[(&format!("eval {source} 0; {by_name}"), ":42 :42")]);
+}
+
+#[test]
+fn each_script_of_a_request_has_a_later_time() {
+    let time = "eval return~redis.call('time') 0";
+    MemoryKeyspace::new()
+        .expect(&[(&format!("{time}; {time}"), "*2 $4 1000 $1 0 *2 $4 1000 $1 1")]);
+}
+
+#[test]
+fn scripts_of_one_request_share_its_limit() {
+    let (script, limits) = ("eval for~i=1,4000~do~end 0", Limits { work_max: 10_000, ..LIMITS });
+    let run = |count| MemoryKeyspace::new().run(&request(&vec![script; count].join("; ")), limits);
+    assert!(run(2).is_ok());
+    assert!(matches!(run(3), Err(Stopped::Script(line)) if line.contains("time limit")));
+}
+
+#[test]
+fn script_that_waits_for_an_unloaded_key_gives_up_early() {
+    let mut keyspace = MemoryKeyspace::new();
+    keyspace.expect(&[(&format!("rpush l{}", " v*40".repeat(30)), ":30")]).evict_all();
+    let drain = "eval repeat~redis.call('lpop','l')~until~redis.call('llen','l')==0 0";
+    let wait = "eval repeat~until~redis.call('exists','l')==1 0";
+    // Without the early end, this limit would take hours.
+    let limits = Limits { work_max: 1 << 40, ..LIMITS };
+    assert!(keyspace.run(&request(wait), limits).is_ok());
+    keyspace.cold = keyspace.pages.keys().take(3).cloned().collect();
+    assert!(keyspace.run(&request(drain), limits).is_ok());
+    keyspace.expect(&[("exists l", ":0")]);
+}
