@@ -89,7 +89,7 @@ redis:
   large_collection_bytes: 4KiB
   # Size of the pages into which a database of mode `serial` divides its collections, from 64B
   # to 1MiB. It applies to each page when that is next written.
-  page_bytes: 8KiB
+  page_bytes: 4KiB
   # Maximum total size of the commands that a connection buffers while its client does not read
   # replies. Beyond it, they and all later ones get an error.
   pipeline_max_bytes: 64MiB

@@ -1,9 +1,9 @@
 """Collections in a database of mode `serial`, by their size; for `tests/run bench pages`.
 
 Three nodes with their defaults hold a key of 100 elements and one of ten million. One client sends each command to both in
-turn. The large key's elements are cached: they are 2,000 random ones that it has read before. The run fails if a command
-takes more than three times the CPU time on the large key, or if a cold read loads more than ten pages. At last, one node
-runs beside Kvrocks on 100,000 elements.
+turn. The large key's elements are cached: they are 1,000 random ones that it has read before. The run fails if a command
+takes more than three times the CPU time on the large key, or if a cold read loads more than ten pages. Then 50 clients
+write to random elements of all ten million. At last, one node runs beside Kvrocks on 100,000 elements.
 
 The keys are filled in the order of their pages, which takes libxxhash. In a random order, that would take ten times as long.
 """
@@ -34,16 +34,22 @@ from harness import (
     table,
     until,
 )
-from sizes import CLIENTS, FILL_BATCH, WORKLOADS, fill, processor_ns, rate, threads
+from sizes import CLIENTS, FILL_BATCH, RANDOM, WORKLOADS, fill, processor_ns, rate, run_clients, threads
 
-NODES, SMALL, CACHED, BESIDE_KVROCKS = 3, 100, 2_000, 100_000
-RATIO_MAX, COLD_PAGES_MAX = 3, 10
+NODES, SMALL, CACHED, BESIDE_KVROCKS = 3, 100, 1_000, 100_000
+RATIO_MAX, COLD_PAGES_MAX, RANDOM_WRITES = 3, 10, 50_000
 # By the command that fills their key. `@` is an element, `^` its number, and `%` counts the calls. A key keeps its size.
 COMMANDS = {
     "HSET": ["HGET key @", "HSET key @ %", "HLEN key", "HSCAN key 0 COUNT 10", "EXPIRE key 9000"],
     "SADD": ["SISMEMBER key @", "SREM key @; SADD key @", "SINTER key few"],
     "ZADD": ["ZSCORE key @", "ZRANK key @", "ZINCRBY key 0.001 @", "ZREVRANGE key 0 9", "ZPOPMIN key; ZADD key -1 new%"],
     "RPUSH": ["LINDEX key ^", "LSET key ^ %", "LRANGE key 0 9", "RPUSH key @; LPOP key", "LPUSH key @; LTRIM key 0 -2"],
+}
+BESIDE = {
+    "`HSET` of the same value": WORKLOADS["HSET"],
+    "`HSET` of a new value": ("HSET", [f"HSET key {RANDOM} {RANDOM}"]),
+    "`SADD` of a member": WORKLOADS["SADD"],
+    "`ZADD` of a new score": WORKLOADS["ZADD"],
 }
 
 
@@ -58,17 +64,20 @@ def settle() -> None:
 
 def fill_in_order(server: Server, verb: str, size: int, key: str) -> None:
     """Like `fill`. A member's score is its position."""
-    seed = int(http_json("GET", BASE_PORT + ADMIN, "/v1/cluster/document")["seed"], 16)
+    seed = int(http_json("GET", BASE_PORT + ADMIN, "/v1/cluster/document")["document"]["seed"], 16)
     xxh3 = ctypes.CDLL("libxxhash.so.0").XXH3_64bits_withSeed
     xxh3.argtypes, xxh3.restype = (ctypes.c_char_p, ctypes.c_size_t, ctypes.c_uint64), ctypes.c_uint64
     names = [b"%012d" % number for number in range(size)]
     if verb != "RPUSH":
         names.sort(key=lambda name: xxh3(name, len(name), seed))
-    for first in range(0, size, FILL_BATCH):
-        words = []
-        for position, name in enumerate(names[first : first + FILL_BATCH], first):
-            words += (name, b"1") if verb == "HSET" else (b"%d" % position, name) if verb == "ZADD" else (name,)
-        call(server.port, verb, key, *words)
+    # `encode` would take minutes.
+    element = {"HSET": b"$12\r\n%b\r\n$1\r\n1\r\n", "ZADD": b"$12\r\n%012d\r\n$12\r\n%b\r\n"}.get(verb, b"$12\r\n%b\r\n")
+    with socket.create_connection((HOST, server.port), 60) as client, client.makefile("rb") as replies:
+        for first in range(0, size, FILL_BATCH):
+            part = names[first : first + FILL_BATCH]
+            head = b"*%d\r\n" % (2 + len(part) * element.count(b"$")) + encode(verb, key).partition(b"\n")[2]
+            client.sendall(head + b"".join(element % one for one in (enumerate(part, first) if verb == "ZADD" else part)))
+            read_reply(replies)
 
 
 def send(server: Server, commands: str, key: str, numbers: list[int]) -> None:
@@ -119,16 +128,25 @@ def cold_pages(server: Server, verb: str, size: int) -> float:
     return counted("loads_total") - before
 
 
+def random_writes(server: Server, verb: str, size: int) -> list[str]:
+    """Returns their rate, and the bytes that each has stored on an owner."""
+    command = {"HSET": f"HSET large {RANDOM} 2", "ZADD": f"ZADD large {RANDOM} {RANDOM}"}[verb]
+    before, seconds = counted("stored_bytes_total"), run_clients(server, [command], size, CLIENTS, RANDOM_WRITES)
+    settle()
+    return [f"`{verb}`", f"{RANDOM_WRITES / seconds:,.0f}", f"{(counted('stored_bytes_total') - before) / RANDOM_WRITES:,.0f}"]
+
+
 def print_throughput(program: str, settings: list[str], seconds: float) -> None:
-    table(f"Commands/s of {CLIENTS} clients on one node, on {BESIDE_KVROCKS:,} elements", ["Command", "Kvasir", "Kvrocks", "Ratio"])
-    for name in "HSET", "SADD", "ZADD":
-        verb, commands = WORKLOADS[name]
-        with kvrocks(1, "group") as peer, kvasir(program, 1, 1, settings=settings) as node:
-            rates = []
-            for server in node, peer:
+    """Kvasir syncs every write."""
+    header = ["Command", "Kvasir", "Kvrocks, synced", "Kvrocks, unsynced", "Ratio to unsynced"]
+    table(f"Commands/s of {CLIENTS} clients on one node, on {BESIDE_KVROCKS:,} elements", header)
+    for name, (verb, commands) in BESIDE.items():
+        rates = []
+        for system in kvasir(program, 1, 1, settings=settings), kvrocks(1, "group"), kvrocks(1, "periodic"):
+            with system as server:
                 fill(server, verb, BESIDE_KVROCKS)
                 rates.append(rate(server, commands, BESIDE_KVROCKS, CLIENTS, seconds))
-        print_row(f"`{name}`", *(f"{one:,.0f}" for one in rates), f"{rates[0] / rates[1]:.2f}")
+        print_row(name, *(f"{one:,.0f}" for one in rates), f"{rates[0] / rates[2]:.2f}")
 
 
 def main() -> None:
@@ -139,7 +157,7 @@ def main() -> None:
     parser.add_argument("--only", choices=[*COMMANDS, "throughput"])
     args = parser.parse_args()
     print_versions(args.kvasir, "kvrocks")
-    settings, failures, cold = [SERIAL, *args.set], [], []
+    settings, failures, cold, writes = [SERIAL, *args.set], [], [], []
     header = ["Command", f"{SMALL} elements, µs", f"{args.size:,}, µs", "Ratio", "Bytes stored per owner"]
     table(f"CPU time of {NODES} nodes per command", header)
     for verb in [verb for verb in COMMANDS if args.only in (None, verb)]:
@@ -147,7 +165,9 @@ def main() -> None:
             fill(server, "SADD", 3, "few")
             failures += compare_sizes(server, verb, args.size)
             cold.append((COMMANDS[verb][0], cold_pages(server, verb, args.size)))
+            writes += [random_writes(server, verb, args.size)] if verb in ("HSET", "ZADD") else []
     table("Keys and pages that a cold read loads", ["Command", "Loads"], [[f"`{name}`", f"{count:.0f}"] for name, count in cold])
+    table(f"Random writes of {CLIENTS} clients", ["Command", "Commands/s", "Bytes stored per owner"], writes)
     if args.only in (None, "throughput"):
         print_throughput(args.kvasir, settings, args.seconds)
     if failures := failures + [f"a cold {name}" for name, count in cold if count > COLD_PAGES_MAX]:

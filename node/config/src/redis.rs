@@ -59,7 +59,7 @@ impl Default for RedisConfig {
             collection_max_bytes: Size(COLLECTION_DEFAULT_MAX_BYTES as u64),
             collection_cache_bytes: None,
             large_collection_bytes: Size(4 << 10),
-            page_bytes: Size(8 << 10),
+            page_bytes: Size(4 << 10),
             pipeline_max_bytes: Size(64 << 20),
             subscriber_max_bytes: Size(32 << 20),
             serial_by_default: false,
