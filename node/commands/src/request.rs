@@ -222,6 +222,13 @@ impl Request {
         self.items.iter().any(|item| item.command.is_some_and(|one| one.may_write_with(args(item))))
     }
 
+    /// Returns its memory apart from the encoded bytes.
+    pub fn decoded_bytes(&self) -> usize {
+        size_of_val(&self.args[..])
+            + size_of_val(&self.items[..])
+            + size_of_val(&self.conditions[..])
+    }
+
     /// Returns the number of its scripts.
     pub fn scripts(&self) -> usize {
         self.items.iter().filter(|item| item.command.is_some_and(Command::is_script)).count()
