@@ -27,12 +27,14 @@ use crate::scores::decode_score;
 pub(crate) const NAMES: usize = 0;
 /// A cursor must stay below 2^53, since JavaScript clients keep it in a float.
 pub(crate) const HASH_BYTES: usize = 6;
-/// Up to this length, elements are returned in order, and a scan takes one step.
+/// Up to this length, elements are returned in order.
 pub(crate) const ORDERED_MAX: usize = 512;
 /// Above the 10 of Redis, since each step takes a round trip to the leader.
 const SCAN_COUNT_DEFAULT: usize = 100;
 /// A step of a scan ends after this much, whatever its count.
 const SCAN_BYTES: usize = 4 << 20;
+/// As in Redis, one step of a scan returns all of such a collection, unless its elements are longer.
+const SHORT_ELEMENT_BYTES: usize = HASH_BYTES + 2 * 64;
 const MATCH_STEPS_PER_WORK: usize = 32;
 /// The most picks that may repeat.
 const PICKS_MAX: u64 = 100_000;
@@ -175,7 +177,8 @@ impl Collection {
         let (mut found, mut bytes, mut last, mut next) = (Vec::new(), 0, None, 0);
         self.search(data, NAMES, (start..length, Direction::Forward), |_, element| {
             let hash = cursor_of(element.key);
-            let is_full = bytes >= SCAN_BYTES || (found.len() >= count && !is_small);
+            let ignores_count = is_small && bytes <= found.len() * SHORT_ELEMENT_BYTES;
+            let is_full = bytes >= SCAN_BYTES || (found.len() >= count && !ignores_count);
             // Names with equal hashes share a step.
             if last.replace(hash) != Some(hash) && is_full {
                 next = hash;
