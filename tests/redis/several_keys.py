@@ -92,8 +92,8 @@ def command(rng: Random) -> Words:
 
 
 def read_all(key: bytes) -> Words:
-    reads = {b"l": [b"LRANGE", b"0", b"-1"], b"s": [b"SMEMBERS"], b"z": [b"ZRANGE", b"0", b"-1", b"WITHSCORES"], b"h": [b"HGETALL"]}
-    name, *rest = reads[key[:1]]
+    reads = {b"l": b"LRANGE 0 -1", b"s": b"SMEMBERS", b"z": b"ZRANGE 0 -1 WITHSCORES", b"h": b"HGETALL"}
+    name, *rest = reads[key[:1]].split()
     return [name, key, *rest]
 
 

@@ -37,8 +37,13 @@ type Refuse = dyn Fn(&[u8]) -> String;
 pub struct Scripts {
     engine: Engine,
     refuse: Box<Refuse>,
-    /// By their SHA-1, and their size.
-    sources: RefCell<(HashMap<Box<[u8]>, Bytes>, usize)>,
+    sources: RefCell<Sources>,
+}
+
+#[derive(Default)]
+struct Sources {
+    by_sha1: HashMap<Box<[u8]>, Bytes>,
+    bytes: usize,
 }
 
 impl Default for Scripts {
@@ -55,14 +60,14 @@ impl Scripts {
 
     /// Returns whether the source is new.
     fn remember(&self, source: &[u8]) -> bool {
-        let (name, (sources, bytes)) = (sha1_hex(source), &mut *self.sources.borrow_mut());
-        if sources.contains_key(name.as_bytes()) {
+        let (name, mut sources) = (sha1_hex(source), self.sources.borrow_mut());
+        if sources.by_sha1.contains_key(name.as_bytes()) {
             return false;
-        } else if *bytes > SOURCES_MAX_BYTES {
-            (*sources, *bytes) = Default::default();
+        } else if sources.bytes > SOURCES_MAX_BYTES {
+            *sources = Sources::default();
         }
-        *bytes += SOURCE_BYTES + source.len();
-        sources.insert(name.as_bytes().into(), Bytes::copy_from_slice(source));
+        sources.bytes += SOURCE_BYTES + source.len();
+        sources.by_sha1.insert(name.as_bytes().into(), Bytes::copy_from_slice(source));
         true
     }
 }
@@ -75,8 +80,14 @@ pub(crate) fn eval(call: &mut Call, args: &[Bytes]) -> CommandResult {
 }
 
 pub(crate) fn evalsha(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    let source =
-        call.context.scripts.sources.borrow().0.get(&args[1].to_ascii_lowercase()[..]).cloned();
+    let source = call
+        .context
+        .scripts
+        .sources
+        .borrow()
+        .by_sha1
+        .get(&args[1].to_ascii_lowercase()[..])
+        .cloned();
     run(call, &source.ok_or(CommandError::Stopped(Stopped::UnknownScript))?, &args[2..])
 }
 

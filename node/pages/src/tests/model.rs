@@ -131,7 +131,7 @@ impl Model {
                 let rank = place.ranks(list.len(), 0).start;
                 tree.insert_at(
                     store,
-                    (LIST, Some(rank).filter(|_| !matches!(place, StartRank::Last))),
+                    (LIST, (!matches!(place, StartRank::Last)).then_some(rank)),
                     values.iter().map(Vec::as_slice),
                 )?;
                 list.splice(span(rank..rank), values.iter().map(|one| (Vec::new(), one.clone())));

@@ -71,8 +71,11 @@ impl kvasir_storage::Sweeper for Findings {
 
 impl Sweeper {
     pub async fn run(self) {
+        if self.pace.rate == 0 {
+            return;
+        }
         let mut began = Instant::now();
-        while self.pace.rate > 0 {
+        loop {
             sleep_until(began + self.pace.pause.max(PAUSE_MIN)).await;
             began = Instant::now();
             for partition in self.worker.replica.usage().partitions() {

@@ -121,7 +121,7 @@ fn list_of_two_gb_is_filled_and_drained_through_takeovers_in_one_gib() {
         let pop = |_| vec!["LPOP".into(), "list".into(), BATCH.to_string().into()];
         through_takeover(&mut cluster, pop, |first, reply| {
             let Reply::Array(items) = reply else { panic!("{first}: {reply:?}") };
-            let is_right = |(item, number)| matches!(item, &Reply::Bytes(ref bytes) if *bytes == element(number));
+            let is_right = |(item, number): (&Reply, _)| matches!(item, Reply::Bytes(bytes) if *bytes == element(number));
             assert!(items.len() == BATCH && items.iter().zip(first..).all(is_right), "at {first}");
         })
         .await;
