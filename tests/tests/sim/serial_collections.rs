@@ -178,13 +178,14 @@ async fn crash_while_trees_change(seed: u64) {
             format!("{grow}; MULTI; {}; EXEC", changes[rng.random_range(0..changes.len())]);
         let (client, host) = (db.redis_client(Duration::from_secs(10)), rng.random_range(0..4));
         let commands = Vec::from_iter(change.split("; ").map(words));
+        // A flush changes the ballot, and nobody leads during that.
+        let leading = leader(&db).await;
         let sent = tokio::task::spawn_local(async move {
             client.send(&format!("n{host}:6379"), &commands).await
         });
         let most_ms = [10, 60, 1_500][rng.random_range(0..3)];
         sleep(Duration::from_millis(rng.random_range(0..most_ms))).await;
-        let victims =
-            if rng.random_ratio(1, 4) { vec![0, 1, 2, 3] } else { vec![leader(&db).await] };
+        let victims = if rng.random_ratio(1, 4) { vec![0, 1, 2, 3] } else { vec![leading] };
         restart(&mut db, &victims).await;
         drop(sent.await);
         for key in 0..3 {
@@ -287,7 +288,7 @@ fn listing_of_values_refuses_a_collection_instead_of_returning_a_part() {
         assert!(db.http(1, Method::GET, "/v1/kv/redis-0", "").await.text().contains("\"s\""));
         let refusal = db.http(1, Method::GET, "/v1/kv/redis-0?values=true", "").await;
         assert!(
-            refusal.status == 400 && refusal.text().contains("only the Redis port"),
+            refusal.status == 400 && refusal.text().contains("redis-0 has a hash"),
             "{}",
             refusal.text()
         );

@@ -18,9 +18,15 @@ pub(super) struct ResolvedRow {
     pub responders: Option<Responders>,
 }
 
-/// The record of such a key has only a part of its value.
-const SERIAL_COLLECTION: &str = "a database of mode serial has a hash, set, sorted set or list, \
-    which only the Redis port can read. Leave that database out";
+/// The record of a collection in the mode `serial` has only a part of its value.
+fn serial_collection(bucket: &[u8]) -> RequestError {
+    let reason = format!(
+        "{} has a hash, set, sorted set or list in mode serial, which only the Redis port can \
+         read. A backup can name the other buckets with --bucket",
+        String::from_utf8_lossy(bucket)
+    );
+    RequestError::BadValue { reason }
+}
 
 impl Scanner<'_> {
     pub(super) async fn resolve(
@@ -30,7 +36,8 @@ impl Scanner<'_> {
         now_ms: u64,
     ) -> Result<ResolvedRow, RequestError> {
         if self.request.values && key.shape.as_set().versioned_kind().is_some() {
-            return Err(RequestError::BadValue { reason: SERIAL_COLLECTION.into() });
+            let names = name::split(&self.request.bucket, &key.position.key);
+            return Err(serial_collection(&names.unwrap_or_default().0));
         }
         if !key.needs_read {
             let set = self.sent_values(&key, sent, now_ms).await?;
