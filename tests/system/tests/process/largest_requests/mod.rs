@@ -115,7 +115,7 @@ fn largest_requests_from_200_clients_fit_in_one_gib() {
 fn largest_requests_to_a_serial_database_fit_in_one_gib() {
     run(async {
         let (_groups, mut cluster) = limited_cluster(&["redis.serial_by_default=true"]).await;
-        let values = Values::new();
+        let values = Values::for_serial();
         for request in values.initial_redis_keys() {
             send_alone(&mut cluster, "an initial write", &request).await;
         }

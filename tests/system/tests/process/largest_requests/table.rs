@@ -162,6 +162,13 @@ impl Values {
         }
     }
 
+    /// In the mode `serial`, a member of a sorted set counts twice towards the writes of a request.
+    pub fn for_serial() -> Self {
+        let values = Self::new();
+        let elements = values.noise.chunks(ELEMENT_BYTES).take(ELEMENTS / 10 * 9);
+        Self { scored: Arguments::new(elements.flat_map(|element| [b"1", element])), ..values }
+    }
+
     /// Fills a hash, a set, a sorted set or a list, whatever the key held.
     fn fill(&self, kind: usize, key: &str) -> Request {
         let (command, elements) = [
