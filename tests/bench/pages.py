@@ -159,15 +159,18 @@ def main() -> None:
     print_versions(args.kvasir, "kvrocks")
     settings, failures, cold, writes = [SERIAL, *args.set], [], [], []
     header = ["Command", f"{SMALL} elements, µs", f"{args.size:,}, µs", "Ratio", "Bytes stored per owner"]
-    table(f"CPU time of {NODES} nodes per command", header)
-    for verb in [verb for verb in COMMANDS if args.only in (None, verb)]:
+    if verbs := [verb for verb in COMMANDS if args.only in (None, verb)]:
+        table(f"CPU time of {NODES} nodes per command", header)
+    for verb in verbs:
         with kvasir(args.kvasir, NODES, settings=settings) as server:
             fill(server, "SADD", 3, "few")
             failures += compare_sizes(server, verb, args.size)
             cold.append((COMMANDS[verb][0], cold_pages(server, verb, args.size)))
             writes += [random_writes(server, verb, args.size)] if verb in ("HSET", "ZADD") else []
-    table("Keys and pages that a cold read loads", ["Command", "Loads"], [[f"`{name}`", f"{count:.0f}"] for name, count in cold])
-    table(f"Random writes of {CLIENTS} clients", ["Command", "Commands/s", "Bytes stored per owner"], writes)
+    if cold:
+        table("Keys and pages that a cold read loads", ["Command", "Loads"], [[f"`{name}`", f"{n:.0f}"] for name, n in cold])
+    if writes:
+        table(f"Random writes of {CLIENTS} clients", ["Command", "Commands/s", "Bytes stored per owner"], writes)
     if args.only in (None, "throughput"):
         print_throughput(args.kvasir, settings, args.seconds)
     if failures := failures + [f"a cold {name}" for name, count in cold if count > COLD_PAGES_MAX]:

@@ -4,54 +4,35 @@ use bytes::Bytes;
 use kvasir_core::redis::ELEMENT_OVERHEAD_BYTES;
 use kvasir_core::redis::Score;
 use kvasir_core::redis::json;
+use kvasir_core::version::RedisType;
 
 use super::resp::Reply;
 use crate::import::line::ImportValue;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum KeyType {
-    String,
-    Hash,
-    Set,
-    SortedSet,
-    List,
+/// Returns the type with this reply of `TYPE`, if it can be imported.
+pub(super) fn parse_type(name: &str) -> Option<RedisType> {
+    use RedisType::{Hash, List, Set, SortedSet, String};
+    [String, Hash, Set, SortedSet, List].into_iter().find(|kind| kind.name() == name)
 }
 
-impl KeyType {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::String => "string",
-            Self::Hash => "hash",
-            Self::Set => "set",
-            Self::SortedSet => "zset",
-            Self::List => "list",
-        }
-    }
+pub(super) fn length_command(kind: RedisType, key: &[u8]) -> Vec<&[u8]> {
+    let name: &[u8] = match kind {
+        RedisType::String => b"STRLEN",
+        RedisType::Hash => b"HLEN",
+        RedisType::Set => b"SCARD",
+        RedisType::SortedSet => b"ZCARD",
+        RedisType::List => b"LLEN",
+    };
+    vec![name, key]
+}
 
-    pub(super) fn from_name(name: &str) -> Option<Self> {
-        let all = [Self::String, Self::Hash, Self::Set, Self::SortedSet, Self::List];
-        all.into_iter().find(|kind| kind.name() == name)
-    }
-
-    pub(super) fn length_command(self, key: &[u8]) -> Vec<&[u8]> {
-        let name: &[u8] = match self {
-            Self::String => b"STRLEN",
-            Self::Hash => b"HLEN",
-            Self::Set => b"SCARD",
-            Self::SortedSet => b"ZCARD",
-            Self::List => b"LLEN",
-        };
-        vec![name, key]
-    }
-
-    pub(super) fn read_command(self, key: &[u8]) -> Vec<&[u8]> {
-        match self {
-            Self::String => vec![b"GET", key],
-            Self::Hash => vec![b"HGETALL", key],
-            Self::Set => vec![b"SMEMBERS", key],
-            Self::SortedSet => vec![b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"],
-            Self::List => vec![b"LRANGE", key, b"0", b"-1"],
-        }
+pub(super) fn read_command(kind: RedisType, key: &[u8]) -> Vec<&[u8]> {
+    match kind {
+        RedisType::String => vec![b"GET", key],
+        RedisType::Hash => vec![b"HGETALL", key],
+        RedisType::Set => vec![b"SMEMBERS", key],
+        RedisType::SortedSet => vec![b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"],
+        RedisType::List => vec![b"LRANGE", key, b"0", b"-1"],
     }
 }
 
@@ -101,21 +82,21 @@ fn is_geohash(score: &[u8]) -> bool {
 }
 
 /// Parses the reply to a key's read command.
-pub(super) fn parse_content(kind: KeyType, reply: Reply, max_bytes: usize) -> KeyContent {
+pub(super) fn parse_content(kind: RedisType, reply: Reply, max_bytes: usize) -> KeyContent {
     match (kind, reply) {
         (_, Reply::TooLarge { bytes, .. }) => KeyContent::TooLarge(bytes),
-        (KeyType::String, Reply::Nil) => KeyContent::Gone,
-        (KeyType::String, Reply::Text(value)) => string(value.len() as u64, value),
-        (kind, Reply::Array(elements)) if kind != KeyType::String => {
+        (RedisType::String, Reply::Nil) => KeyContent::Gone,
+        (RedisType::String, Reply::Text(value)) => string(value.len() as u64, value),
+        (kind, Reply::Array(elements)) if kind != RedisType::String => {
             parse_collection(kind, elements, max_bytes)
         }
         (_, other) => KeyContent::Other(other),
     }
 }
 
-fn parse_collection(kind: KeyType, elements: Vec<Reply>, max_bytes: usize) -> KeyContent {
+fn parse_collection(kind: RedisType, elements: Vec<Reply>, max_bytes: usize) -> KeyContent {
     let (mut texts, mut bytes) = (Vec::with_capacity(elements.len()), 0);
-    let is_score = |index: usize| kind == KeyType::SortedSet && index % 2 == 1;
+    let is_score = |index: usize| kind == RedisType::SortedSet && index % 2 == 1;
     let (count, mut is_complete) = (elements.len(), true);
     for (index, element) in elements.into_iter().enumerate() {
         match element {
@@ -127,28 +108,29 @@ fn parse_collection(kind: KeyType, elements: Vec<Reply>, max_bytes: usize) -> Ke
             other => return KeyContent::Other(other),
         }
     }
-    let count = if matches!(kind, KeyType::Hash | KeyType::SortedSet) { count / 2 } else { count };
+    let count =
+        if matches!(kind, RedisType::Hash | RedisType::SortedSet) { count / 2 } else { count };
     if !is_complete || bytes + (count * ELEMENT_OVERHEAD_BYTES) as u64 > max_bytes as u64 {
         return KeyContent::TooLarge(bytes);
     }
     let (pairs, mut fields) = (texts.as_chunks::<2>().0.iter(), Vec::new());
-    let has_geohashes = kind == KeyType::SortedSet && pairs.clone().all(|p| is_geohash(&p[1]));
+    let has_geohashes = kind == RedisType::SortedSet && pairs.clone().all(|p| is_geohash(&p[1]));
     let value = match kind {
         _ if count == 0 => return KeyContent::Gone,
-        KeyType::Hash => {
+        RedisType::Hash => {
             fields.extend(texts.iter().step_by(2).cloned());
             let pairs = pairs.map(|pair| (pair[0].clone(), pair[1].clone()));
             json::encode_hash(&pairs.collect::<Vec<_>>())
         }
-        KeyType::SortedSet => {
+        RedisType::SortedSet => {
             let members = pairs.map(|pair| Some((Score::parse(&pair[1])?, &pair[0])));
             let Some(members) = members.collect::<Option<Vec<_>>>() else {
                 return KeyContent::Other(Reply::Nil);
             };
             json::encode_sorted_set(members.into_iter())
         }
-        KeyType::List => json::encode_list(texts.iter()),
-        KeyType::Set | KeyType::String => json::encode_set(texts.iter()),
+        RedisType::List => json::encode_list(texts.iter()),
+        RedisType::Set | RedisType::String => json::encode_set(texts.iter()),
     };
     let value = ImportValue {
         content_type: Some(json::MEDIA_TYPE.to_owned()),

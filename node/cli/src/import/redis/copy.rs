@@ -13,9 +13,9 @@ use futures_util::future::LocalBoxFuture;
 use futures_util::stream::{self, LocalBoxStream, StreamExt};
 use kvasir_admin_api::Problem;
 use kvasir_core::ring::document::buckets::TTL_MAX_SECONDS;
+use kvasir_core::version::RedisType;
 use tokio::time::Instant;
 
-use super::content::KeyType;
 use super::scan::{Chunk, Entry, ScanItem, Scanner};
 use super::skipped::{SkipReason, SkippedFile, SkippedKey};
 use super::state::{RedisImportState, START};
@@ -38,7 +38,7 @@ const PER_KEY_ERRORS: [&str; 4] =
 const DECLARATION_TIMEOUT: Duration = Duration::from_secs(10);
 
 enum KeyOutcome {
-    Copied(KeyType, u64),
+    Copied(RedisType, u64),
     Skipped(SkippedKey),
     Gone,
 }
@@ -47,7 +47,7 @@ enum KeyOutcome {
 struct Page {
     /// Keys that are queued or being sent.
     pending: usize,
-    copied: Vec<(KeyType, u64)>,
+    copied: Vec<(RedisType, u64)>,
     skipped: Vec<SkippedKey>,
     /// The sorted sets whose scores look like geohashes.
     geohashes: Vec<Bytes>,

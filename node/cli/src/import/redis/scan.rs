@@ -9,10 +9,14 @@ use std::collections::{HashSet, VecDeque};
 use bytes::Bytes;
 use kvasir_core::limits::{COLLECTION_DEFAULT_MAX_BYTES, KEY_MAX_BYTES, VALUE_HARD_MAX_BYTES};
 use kvasir_core::redis::ELEMENT_OVERHEAD_BYTES;
+use kvasir_core::version::RedisType;
 use tokio::time::Instant;
 
 use super::connection::{Connection, SMALL_REPLY_LIMITS, error_code};
-use super::content::{KeyContent, KeyType, head_command, parse_content, parse_string_head};
+use super::content::{
+    KeyContent, head_command, length_command, parse_content, parse_string_head, parse_type,
+    read_command,
+};
 use super::resp::{Pipeline, Reply, ReplyLimits};
 use super::skipped::{SkipReason, SkippedKey};
 use crate::failure::Failure;
@@ -31,7 +35,7 @@ const REREADS_MAX: u8 = 3;
 /// A key that can be copied.
 pub struct Entry {
     pub key: Bytes,
-    pub kind: KeyType,
+    pub kind: RedisType,
     /// The size of the string, or of all elements.
     pub bytes: u64,
     /// In a dry run, only the start of a string.
@@ -59,7 +63,7 @@ pub struct Chunk {
 
 struct MeasuredKey {
     key: Bytes,
-    kind: KeyType,
+    kind: RedisType,
     /// The length of a string, or the memory usage of a collection in the source.
     bytes: u64,
 }
@@ -158,17 +162,17 @@ impl Scanner {
         self.items.push(ScanItem::Skip(SkippedKey::new(key, kind, bytes, reason, detail)));
     }
 
-    fn max_bytes(&self, kind: KeyType) -> usize {
-        if kind == KeyType::String { VALUE_HARD_MAX_BYTES } else { self.collection_max_bytes }
+    fn max_bytes(&self, kind: RedisType) -> usize {
+        if kind == RedisType::String { VALUE_HARD_MAX_BYTES } else { self.collection_max_bytes }
     }
 
-    fn skip_too_large(&mut self, key: &[u8], kind: KeyType, bytes: Option<u64>) {
+    fn skip_too_large(&mut self, key: &[u8], kind: RedisType, bytes: Option<u64>) {
         let limit = match self.max_bytes(kind) {
             VALUE_HARD_MAX_BYTES => format!("{} MiB", VALUE_HARD_MAX_BYTES >> 20),
             bytes => format!("{} by --collection-max-bytes", output::bytes(bytes as u64)),
         };
         let mut detail = format!("a {} is limited to {limit}", kind.name());
-        if kind != KeyType::String {
+        if kind != RedisType::String {
             detail += &format!(", counting {ELEMENT_OVERHEAD_BYTES} more bytes for each element");
         }
         self.skip(key, kind.name(), bytes, SkipReason::TooLarge, &detail);
@@ -204,15 +208,15 @@ impl Scanner {
         let typed = self.read_types(keys).await?;
         let mut pipeline = Pipeline::default();
         for (key, name) in &typed {
-            match KeyType::from_name(name) {
-                Some(kind) => pipeline.push(&kind.length_command(key), SMALL_REPLY_LIMITS),
+            match parse_type(name) {
+                Some(kind) => pipeline.push(&length_command(kind, key), SMALL_REPLY_LIMITS),
                 None => pipeline.push(&[b"MEMORY", b"USAGE", key], SMALL_REPLY_LIMITS),
             }
         }
         let replies = self.connection.execute(&pipeline).await?;
         let (mut pipeline, mut collections) = (Pipeline::default(), Vec::new());
         for ((key, name), reply) in typed.into_iter().zip(replies) {
-            match (KeyType::from_name(&name), number(&reply)) {
+            match (parse_type(&name), number(&reply)) {
                 (None, bytes) => {
                     let detail = "Kvasir has strings, hashes, sets, sorted sets and lists";
                     self.skip(&key, &name, bytes, SkipReason::UnsupportedType, detail);
@@ -221,7 +225,7 @@ impl Scanner {
                 (Some(_), _) if key.is_empty() => {
                     self.skip(&key, &name, None, SkipReason::InvalidKey, "the key is empty");
                 }
-                (Some(kind @ KeyType::String), Some(bytes)) => {
+                (Some(kind @ RedisType::String), Some(bytes)) => {
                     match bytes <= self.max_bytes(kind) as u64 {
                         true => self.unread.push_back(MeasuredKey { key, kind, bytes }),
                         false => self.skip_too_large(&key, kind, Some(bytes)),
@@ -263,11 +267,12 @@ impl Scanner {
             && let Some(measured) = self.unread.pop_front()
         {
             let MeasuredKey { key, kind, .. } = &measured;
-            if self.dry_run && *kind == KeyType::String {
-                pipeline.push(&kind.length_command(key), SMALL_REPLY_LIMITS);
+            if self.dry_run && *kind == RedisType::String {
+                pipeline.push(&length_command(*kind, key), SMALL_REPLY_LIMITS);
                 pipeline.push(&head_command(key), SMALL_REPLY_LIMITS);
             } else {
-                pipeline.push(&kind.read_command(key), ReplyLimits::uniform(self.max_bytes(*kind)));
+                pipeline
+                    .push(&read_command(*kind, key), ReplyLimits::uniform(self.max_bytes(*kind)));
             }
             // Send `PTTL` after the read, so that a key that expires in between counts as gone.
             pipeline.push(&[b"PTTL", key], SMALL_REPLY_LIMITS);
@@ -278,7 +283,7 @@ impl Scanner {
         let (now, mut hashes) = (Instant::now(), Vec::new());
         for MeasuredKey { key, kind, .. } in requested {
             let mut next = || replies.next().unwrap_or(Reply::Nil);
-            let content = match self.dry_run && kind == KeyType::String {
+            let content = match self.dry_run && kind == RedisType::String {
                 true => parse_string_head(next(), next()),
                 false => parse_content(kind, next(), self.max_bytes(kind)),
             };
@@ -293,7 +298,7 @@ impl Scanner {
                 (KeyContent::Value { bytes, value, fields, has_geohashes }, Reply::Integer(ms)) => {
                     let ttl = u64::try_from(ms).ok().map(|ms| (ms, now));
                     let entry = Entry { key, kind, bytes, value, has_geohashes, ttl };
-                    match self.has_field_ttls && kind == KeyType::Hash {
+                    match self.has_field_ttls && kind == RedisType::Hash {
                         true => hashes.push((entry, fields)),
                         false => self.items.push(ScanItem::Copy(entry)),
                     }
