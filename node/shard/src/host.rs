@@ -127,6 +127,20 @@ pub struct RequestResult {
     pub waited: Waited,
 }
 
+/// Why a node has stood for a takeover, or has stopped leading.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Suspicion {
+    Silent {
+        leader: NodeId,
+        ms: u64,
+    },
+    /// It has resigned, or its connection has closed.
+    Gone {
+        leader: NodeId,
+    },
+    NoMajority,
+}
+
 /// `T` identifies the client of a request.
 #[derive(Debug)]
 pub struct Output<T> {
@@ -139,13 +153,15 @@ pub struct Output<T> {
     pub answers: Vec<(T, RequestResult)>,
     /// For [`kvasir_commands::RequestBuilder::remove_pages`]. These are hints, and may be lost.
     pub dead_roots: Vec<Bytes>,
+    /// For the log.
+    pub suspicion: Option<Suspicion>,
     /// The leader has used up its turn. The caller should let others run, and then poll again.
     pub is_busy: bool,
 }
 
 impl<T> Default for Output<T> {
     fn default() -> Self {
-        let (messages, writes, loads, stores, answers, dead_roots) = Default::default();
-        Self { messages, writes, loads, stores, answers, dead_roots, is_busy: false }
+        let (messages, writes, loads, stores, answers, dead_roots, suspicion) = Default::default();
+        Self { messages, writes, loads, stores, answers, dead_roots, suspicion, is_busy: false }
     }
 }

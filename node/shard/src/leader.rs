@@ -179,6 +179,11 @@ impl Leader {
         self.confirmed.1
     }
 
+    /// Does not count a time in which the leader could not listen as one without a majority.
+    pub fn excuse(&mut self, stall_ms: u64, now_ms: u64) {
+        self.confirmed.1 = now_ms.min(self.confirmed.1 + stall_ms);
+    }
+
     pub fn stats(&self) -> LeaderStats {
         LeaderStats {
             backlog: Backlog {

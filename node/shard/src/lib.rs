@@ -16,9 +16,10 @@ mod message;
 mod sender;
 
 pub use host::{
-    Change, Failure, Host, Key, Limits, Load, Output, RequestResult, Store, Ticket, Waited,
+    Change, Failure, Host, Key, Limits, Load, Output, RequestResult, Store, Suspicion, Ticket,
+    Waited,
 };
 pub use leader::{Backlog, LeaderStats};
-pub use liveness::HEARTBEAT_MS;
-pub use member::{JournalRouting, Member, Status, TICK_MS};
+pub use liveness::{HEARTBEAT_MS, TICK_MS};
+pub use member::{JournalRouting, Member, Status};
 pub use message::{Message, Refusal, SETTLE};

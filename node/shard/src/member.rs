@@ -6,13 +6,12 @@ use kvasir_core::version::Ballot;
 use kvasir_journal::effects::SenderId;
 use kvasir_journal::{Acceptor, Acceptors, Candidate, Journal, Outbox, Standing};
 
-use crate::host::{Change, Host, Limits, Load, Output, Ticket};
+use crate::host::{Change, Host, Limits, Load, Output, Suspicion, Ticket};
 use crate::leader::{Leader, LeaderStats, Retained};
 use crate::liveness::{Followed, Liveness};
 use crate::message::{Message, Relayed};
 use crate::sender::{SendContext, Sender};
 
-pub const TICK_MS: u64 = 20;
 /// A candidate without a majority, or a leader that has lost it, gives up after this long.
 const MAJORITY_TIMEOUT_MS: u64 = 3_000;
 
@@ -22,7 +21,7 @@ pub struct JournalRouting {
     pub acceptors: Acceptors,
     /// False while the node stops, or lacks the cluster time.
     pub may_lead: bool,
-    /// How long the leader may be silent.
+    /// How long a leader whose heartbeats are punctual may be silent.
     pub silence_ms: u64,
 }
 
@@ -32,6 +31,8 @@ pub struct Status {
     pub leader: Option<(NodeId, Ballot)>,
     /// How often this process has taken over from another leader.
     pub takeovers: u64,
+    /// How long the leader may now be silent.
+    pub patience_ms: u64,
     /// Present while this node leads.
     pub leading: Option<LeaderStats>,
 }
@@ -61,7 +62,6 @@ pub struct Member<T> {
     /// The highest round in any ballot that this node has seen.
     round: u64,
     takeovers: u64,
-    tick_ms: u64,
     journal_out: Outbox,
     out: Output<T>,
 }
@@ -80,13 +80,12 @@ impl<T> Member<T> {
             limits,
             routing,
             acceptor: Acceptor::new(promise),
-            liveness: Liveness::new(now_ms),
+            liveness: Liveness::new(id.node, now_ms),
             role: Role::Follower,
             retained: None,
             sender: Sender::new(id),
             round: 0,
             takeovers: 0,
-            tick_ms: now_ms,
             journal_out: Vec::new(),
             out: Output::default(),
         }
@@ -174,7 +173,8 @@ impl<T> Member<T> {
     pub fn status(&self) -> Status {
         let leading =
             if let Role::Leader(leader) = &self.role { Some(leader.stats()) } else { None };
-        Status { leader: self.sender.leader(), takeovers: self.takeovers, leading }
+        let patience_ms = self.routing.silence_ms + self.liveness.grace_ms();
+        Status { leader: self.sender.leader(), takeovers: self.takeovers, patience_ms, leading }
     }
 
     /// Returns the journal that this node has accepted.
@@ -197,7 +197,10 @@ impl<T> Member<T> {
             Message::Heartbeat { .. } => self.liveness.hear(from, now_ms),
             Message::Resigned => self.liveness.give_up(from, now_ms),
             Message::Who => self.name_leader(from, now_ms),
-            Message::Leads { node, ballot } => self.sender.learn((node, ballot), from, now_ms),
+            Message::Leads { node, ballot } => {
+                self.sender.learn((node, ballot), from, now_ms);
+                self.sender.reached(from, now_ms);
+            }
             Message::Obsolete { sender, life } => self.sender.renew(sender, life, &mut self.out),
             Message::Relay { to, .. } if to != self.id.node => {
                 self.out.messages.push((to, message))
@@ -240,6 +243,7 @@ impl<T> Member<T> {
                 if self.acceptor.append(from, append, &mut self.journal_out) {
                     self.follow(Followed { node: from, ballot, serves: true }, now_ms);
                 }
+                self.liveness.note_append(from, now_ms);
             }
             (Ack(ack), Role::Leader(leader)) => leader.count(from, &ack),
             (Promise { ballot, position, journal }, Role::Candidate { candidate, .. }) => {
@@ -280,11 +284,7 @@ impl<T> Member<T> {
     fn name_leader(&mut self, to: NodeId, now_ms: u64) {
         let leader = match &self.role {
             Role::Leader(leader) => Some((self.id.node, leader.ballot())),
-            _ => self
-                .liveness
-                .alive(now_ms)
-                .filter(|one| one.serves)
-                .map(|one| (one.node, one.ballot)),
+            _ => self.liveness.responsive(now_ms).map(|one| (one.node, one.ballot)),
         };
         self.out
             .messages
@@ -354,8 +354,10 @@ impl<T> Member<T> {
 
     fn tick(&mut self, host: &impl Host) {
         let now_ms = host.now_ms();
-        let gap_ms = now_ms - std::mem::replace(&mut self.tick_ms, now_ms);
-        self.liveness.excuse(gap_ms.saturating_sub(2 * TICK_MS), now_ms);
+        let stall_ms = self.liveness.tick(now_ms);
+        if let Role::Leader(leader) = &mut self.role {
+            leader.excuse(stall_ms, now_ms);
+        }
         if let Some(node) = self.liveness.node().filter(|_| self.acceptor.is_promising()) {
             self.liveness.hear(node, now_ms);
         }
@@ -370,7 +372,11 @@ impl<T> Member<T> {
             Role::Leader(leader) if now_ms < leader.confirmed_ms() + MAJORITY_TIMEOUT_MS => {
                 leader.tick(host, &mut self.out.stores);
             }
-            _ => self.step_down(now_ms),
+            Role::Candidate { .. } => self.step_down(now_ms),
+            Role::Leader(_) => {
+                self.out.suspicion = Some(Suspicion::NoMajority);
+                self.step_down(now_ms);
+            }
         }
     }
 
@@ -382,6 +388,7 @@ impl<T> Member<T> {
         }
         let is_turn = |rank| self.liveness.is_turn(rank, self.routing.silence_ms, now_ms);
         if matches!(self.role, Role::Follower) && self.rank().is_some_and(is_turn) {
+            self.out.suspicion = self.liveness.suspicion(now_ms);
             self.stand(now_ms);
         }
         loop {

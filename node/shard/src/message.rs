@@ -99,7 +99,9 @@ pub enum Verdict {
 pub enum Refusal {
     #[error("too many requests are waiting at the leader")]
     Overloaded,
-    #[error("no leader was reached: a majority of the journal's nodes may be down")]
+    #[error(
+        "no leader answered in time: it is overloaded, or most of the journal's nodes are down"
+    )]
     NoLeader,
     #[error("a key could not be read: {0}")]
     Unreadable(String),

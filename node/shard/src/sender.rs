@@ -25,7 +25,8 @@ const RESEND_MS: u64 = 400;
 const RESEND_BYTES_PER_MS: usize = 8 << 10;
 /// While the leader is unknown or silent for this long, the acceptors are asked for it as often.
 const ASK_MS: u64 = 60;
-/// A leader that answers nothing for this long is addressed through an acceptor, for a while.
+/// A leader that answers nothing for this long, not even who leads, is addressed through an
+/// acceptor for a while.
 const RELAY_AFTER_MS: u64 = 2 * RESEND_MS;
 const RELAY_MS: u64 = 10_000;
 
@@ -123,6 +124,17 @@ impl<T> Sender<T> {
             return;
         }
         self.unsent = self.pending.keys().copied().collect();
+    }
+
+    /// Notes that `node` has answered who leads. If that is the leader, it is only slow: a relay would
+    /// add to its load, and could fail.
+    pub fn reached(&mut self, node: NodeId, now_ms: u64) {
+        if self.leader.is_some_and(|(leader, _)| leader == node) {
+            self.unanswered_ms = now_ms;
+            if self.relay.take().is_some() {
+                self.unsent = self.pending.keys().copied().collect();
+            }
+        }
     }
 
     /// Starts a life above `life`. The requests of this one can no longer be repeated.

@@ -291,6 +291,7 @@ impl Sim {
             let admin = admin::bind(&shared, &control, &world, shared.drain.clone())
                 .expect("the admin port is free");
             let worker = node::Worker::bind(&shared, world.clone()).expect("the ports are free");
+            tokio::task::spawn_local(node::send_heartbeats(shared.clone(), world.clone()));
             tokio::task::spawn_local(kvasir::cluster::run(control.clone(), inbox));
             tokio::task::spawn_local(admin);
             tokio::task::spawn_local(worker.run());

@@ -77,6 +77,7 @@ mod serial_collections;
 mod serial_histories;
 mod serial_limits;
 mod serial_races;
+mod serial_takeovers;
 mod shapes;
 mod siblings;
 mod slow_clock;

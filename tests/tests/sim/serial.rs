@@ -47,16 +47,16 @@ pub async fn leader(db: &Database) -> usize {
 
 /// Clients that each increment two keys in one transaction, again and again.
 #[derive(Default)]
-struct Load {
+pub struct Load {
     numbers: RefCell<Vec<u64>>,
     errors: RefCell<Vec<String>>,
-    longest: Cell<Duration>,
+    pub longest: Cell<Duration>,
     clients: RefCell<Vec<tokio::task::JoinHandle<()>>>,
     is_over: Cell<bool>,
 }
 
 impl Load {
-    fn start(db: &Database, hosts: impl IntoIterator<Item = usize>) -> Rc<Self> {
+    pub fn start(db: &Database, hosts: impl IntoIterator<Item = usize>) -> Rc<Self> {
         let load = Rc::new(Self::default());
         for host in hosts {
             let (client, own) = (db.redis_client(Duration::from_secs(10)), load.clone());
@@ -99,7 +99,7 @@ impl Load {
     }
 
     /// Checks that every request has succeeded, and has taken effect once.
-    async fn stop_without_errors(&self, db: &Database, host: usize) {
+    pub async fn stop_without_errors(&self, db: &Database, host: usize) {
         let (highest, errors) = self.stop().await;
         assert_eq!((highest, errors), (self.numbers.borrow().len() as u64, Vec::new()));
         assert_eq!(db.command(host, "MGET a b").await, format!("{highest} {highest}"));
@@ -159,45 +159,6 @@ fn what_would_bypass_the_leader_is_refused() {
         let other = db.http(0, Method::PUT, "/v1/buckets/other", r#"{"mode": "serial"}"#).await;
         assert!(other.text().contains("only for the buckets redis-0"), "{}", other.text());
         assert_eq!(script(&db, 2, "GET key; SELECT 2; HSET key a 1").await, "1; OK; 1");
-    });
-}
-
-#[test]
-fn loss_of_the_leader_fails_and_repeats_no_request_of_other_nodes() {
-    for (fault, pause_max_ms) in [("kill", 200), ("freeze", 400), ("stop", 200), ("cut off", 400)] {
-        run(async {
-            let mut db = cluster(3, (5, 5), &[]).await;
-            let old = leader(&db).await;
-            let others = Vec::from_iter((0..5).filter(|host| *host != old));
-            let load = Load::start(&db, others.clone());
-            sleep_secs(1).await;
-            match fault {
-                "kill" => db.crash(old, Crash::DropAll).await,
-                "freeze" => db.pause(old, true),
-                "stop" => db.drain(old),
-                _ => db.split(&[old]),
-            }
-            sleep_secs(2).await;
-            db.pause(old, false);
-            db.heal();
-            sleep_secs(1).await;
-            load.stop_without_errors(&db, others[0]).await;
-            assert!(load.longest.get().as_millis() < pause_max_ms, "{fault}: {:?}", load.longest);
-        });
-    }
-}
-
-#[test]
-fn node_that_cannot_reach_the_leader_is_served_through_another() {
-    run(async {
-        let db = cluster(4, (3, 3), &[]).await;
-        let old = leader(&db).await;
-        let host = (old + 1) % 3;
-        db.cut_only([(old, host), (host, old)].into());
-        let load = Load::start(&db, 0..3);
-        sleep_secs(4).await;
-        load.stop_without_errors(&db, old).await;
-        assert_eq!(leader(&db).await, old);
     });
 }
 

@@ -16,11 +16,9 @@ use crate::background::{
 };
 use crate::coordinator;
 use crate::edge::redis::lua::serial_scripts;
-use crate::peer::Peers;
 use crate::pubsub::Broker;
 use crate::shard::SweepPace;
 use crate::shard::driver::ShardTask;
-use crate::shard::signs_of_life::send_heartbeats;
 use crate::shared::NodeContext;
 use crate::small_files::SmallFiles;
 use crate::world::World;
@@ -57,10 +55,6 @@ pub(super) fn broker(shared: &NodeContext, coordinator: &coordinator::Worker) ->
 async fn end_watches(shared: Arc<NodeContext>) {
     drop(shared.drain.clone().wait_for(|draining| *draining).await);
     shared.watches.close();
-}
-
-pub(super) fn start_heartbeats(shared: &NodeContext, peers: Rc<Peers>) {
-    spawn_local(send_heartbeats(shared.shard.clone(), shared.views.clone(), peers));
 }
 
 /// Waits for the Redis clients of all workers, since their replies may arrive at any of them.

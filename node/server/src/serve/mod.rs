@@ -201,6 +201,7 @@ fn start(config: Config, faults: Faults, options: Options) -> Result<ExitCode, S
         for number in 0..workers {
             running.push(spawn_worker(number, migrations.next(), shared.clone(), world.clone())?);
         }
+        spawn_heartbeats(shared.clone(), world.clone())?;
         control.relocation.replace(relocation);
         tokio::task::spawn_local(crate::cluster::run(control.clone(), inbox));
         tokio::task::spawn_local(admin);
@@ -305,6 +306,17 @@ fn spawn_worker(
         .recv()
         .map_err(|_| StartError::Thread("a worker thread exited during startup".to_string()))??;
     Ok(handle)
+}
+
+/// The thread ends with the process.
+fn spawn_heartbeats(
+    shared: Arc<NodeContext>,
+    world: impl Fn(u64) -> World + Send + 'static,
+) -> Result<(), StartError> {
+    let runtime = runtime()?;
+    let body = move || LocalSet::new().block_on(&runtime, node::send_heartbeats(shared, world(!0)));
+    let thread = thread::Builder::new().name("heartbeats".to_owned()).spawn(body);
+    thread.map(drop).map_err(|error| StartError::Thread(error.to_string()))
 }
 
 struct Signals {

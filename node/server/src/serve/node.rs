@@ -265,7 +265,6 @@ pub fn control(
         rng: RefCell::new(SmallRng::seed_from_u64(world.seed ^ 0xc0)),
         started: Instant::now(),
     };
-    background::start_heartbeats(shared, control.peers.clone());
     Ok((Rc::new(control), parts.inbox))
 }
 
@@ -317,6 +316,12 @@ pub async fn maintain_stores(shared: &NodeContext, control: &Control) {
             return;
         }
     }
+}
+
+/// Sends the heartbeats of the Redis journal whenever this node leads it. Never returns.
+pub async fn send_heartbeats(shared: Arc<NodeContext>, world: World) {
+    let (shard, views) = (shared.shard.clone(), shared.views.clone());
+    crate::shard::signs_of_life::send_heartbeats(shard, views, peers(&shared, &world)).await;
 }
 
 fn peers(shared: &NodeContext, world: &World) -> Peers {

@@ -26,7 +26,7 @@ use super::journal::JournalDisk;
 use super::loading::FRAME_KEYS;
 use super::owners::{OwnerHealth, Owners, room_bytes};
 use super::removal::{QUEUED_ROOTS_MAX, remove_pages};
-use super::signs_of_life::watch_leader;
+use super::signs_of_life::{log_suspicion, watch_leader};
 use super::sweeper::{SweepPace, Sweeper};
 use crate::coordinator::Worker;
 use crate::peer::Request;
@@ -176,6 +176,7 @@ impl Driver {
         for store in out.stores.drain(..) {
             spawn_local(self.owners.clone().store(store, self.view.clone(), formed.clone()));
         }
+        out.suspicion.take().into_iter().for_each(log_suspicion);
         let is_busy = out.is_busy;
         self.start_disk_job();
         if is_tick {

@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvasir_shard::HEARTBEAT_MS;
+use kvasir_shard::{HEARTBEAT_MS, Suspicion};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use super::handle::{Input, ShardHandle};
@@ -17,8 +17,9 @@ const BUSY_MAX: Duration = Duration::from_secs(3);
 pub const HOLD: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-/// Sends the heartbeats. It runs on the control thread, so that a busy leader does not seem dead.
-pub async fn send_heartbeats(handle: ShardHandle, views: Arc<SharedView>, peers: Rc<Peers>) {
+/// Sends the heartbeats. It needs a thread of its own, so that a busy leader does not seem dead:
+/// even the control thread waits for the store's locks while a large value is logged.
+pub async fn send_heartbeats(handle: ShardHandle, views: Arc<SharedView>, peers: Peers) {
     views.wait_until(|| views.peek(|view| view.serial_databases() != 0)).await;
     let mut beat = interval(Duration::from_millis(HEARTBEAT_MS));
     beat.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -63,5 +64,19 @@ pub(super) async fn watch_leader(handle: ShardHandle, views: Arc<SharedView>, pe
             None => handle.send(Input::NoLeaderAnswers),
         }
         sleep(RETRY_PAUSE).await;
+    }
+}
+
+pub(super) fn log_suspicion(suspicion: Suspicion) {
+    match suspicion {
+        Suspicion::Silent { leader, ms } => {
+            tracing::warn!(%leader, ms, "the Redis journal's leader is silent; trying to take over");
+        }
+        Suspicion::Gone { leader } => {
+            tracing::info!(%leader, "the Redis journal's leader has left; trying to take over");
+        }
+        Suspicion::NoMajority => {
+            tracing::warn!("no majority of the Redis journal's nodes answers; no longer leading");
+        }
     }
 }

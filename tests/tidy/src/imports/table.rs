@@ -352,7 +352,7 @@ const PAGES: &[ImportRule] = &[
 ];
 
 const SHARD: &[ImportRule] = &[
-    ("liveness", &[]),
+    ("liveness", &["host"]),
     ("message", &[]),
     ("host", &["message"]),
     ("sender", &["host", "message"]),
