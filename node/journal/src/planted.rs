@@ -34,6 +34,8 @@ pub enum Bug {
     EvictEarly,
     /// A load counts although its key was written meanwhile.
     LateLoad,
+    /// A load counts although a tombstone may have been erased between two of its replies.
+    LoadAcrossErasure,
     /// A request that finds a key expired does not delete it.
     SilentExpiry,
     /// A leader keeps its cache although another has led in between.

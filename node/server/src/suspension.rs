@@ -24,6 +24,8 @@ const GAP_MAX: Duration = Duration::from_millis(500);
 /// After this many turns of the event loop, every socket that filled during a suspension has been
 /// read once. A turn handles up to 1,024 sockets, and accepts up to 128 connections per port.
 const CATCH_UP_TURNS: u32 = 32;
+/// Usually enough for those turns.
+const CATCH_UP_MAX: Duration = Duration::from_millis(100);
 const REMEMBERED_MAX: usize = 64;
 
 /// Totals over all workers.
@@ -69,6 +71,17 @@ impl Suspensions {
                 state.and_then(|(began, turns)| Some((began, turns.checked_sub(1)?)))
             });
             self.observe();
+        }
+    }
+
+    /// For a task whose own long turns look like suspensions. After two in a row, it lets the worker
+    /// catch up, since they would otherwise add up until other clients' writes are refused.
+    pub async fn end_series(&self) {
+        let deadline = self.observe() + CATCH_UP_MAX;
+        let is_series =
+            |(since, _)| self.past.borrow().iter().nth_back(1).is_some_and(|one| one.ended > since);
+        while self.catching_up.get().is_some_and(is_series) && Instant::now() < deadline {
+            sleep(Duration::from_millis(1)).await;
         }
     }
 

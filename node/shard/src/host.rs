@@ -71,8 +71,10 @@ pub struct Load {
     pub key: Key,
     /// Known for a page. One owner that has this version is then enough.
     pub version: Option<Version>,
-    /// No other load of this process has the same.
+    /// No other load of this process has the same, unless it repeats this one.
     pub id: (u64, u64),
+    /// The reclaim generation when it began.
+    pub(crate) generation: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -283,7 +283,7 @@ impl Leader {
         self.answer_settled(host);
         self.cache.evict(self.limits.cache_bytes, |key| self.waiting.wants(key));
         let is_needed = |key: &Key| self.waiting.wants(key) || self.inherited.contains(key);
-        self.loads.take(host.now_ms(), is_needed, &mut out.loads);
+        self.loads.take(host, is_needed, &mut out.loads);
         out.dead_roots.append(&mut self.dead_roots);
         let least_bytes = if self.replication.is_syncing() { EAGER_BATCH_BYTES } else { 1 };
         if self.open.body().len() >= least_bytes {

@@ -41,7 +41,7 @@ pub(crate) struct Liveness {
     /// When it last sent a batch or a probe.
     appended_ms: u64,
     /// When all delays so far will be forgotten.
-    calm_ms: u64,
+    forgotten_ms: u64,
     /// The real time of the last tick, and how much of it this node could not listen.
     tick_ms: u64,
     stalled_ms: u64,
@@ -56,7 +56,7 @@ impl Liveness {
             since_ms,
             appended_ms,
             is_gone: false,
-            calm_ms: 0,
+            forgotten_ms: 0,
             tick_ms,
             stalled_ms: 0,
         }
@@ -96,7 +96,7 @@ impl Liveness {
         let late_ms = self.silence_ms(now_ms).saturating_sub(HEARTBEAT_MS);
         (self.since_ms, self.is_gone) = (self.listened_ms(now_ms), false);
         if followed.serves && node != self.me && late_ms <= LATE_MAX_MS {
-            self.calm_ms = self.calm_ms.max(self.since_ms + late_ms * MEMORY_MS);
+            self.forgotten_ms = self.forgotten_ms.max(self.since_ms + late_ms * MEMORY_MS);
         }
     }
 
@@ -124,7 +124,7 @@ impl Liveness {
 
     /// Returns how much longer than usual a leader may be silent: twice the recent delays.
     pub fn grace_ms(&self) -> u64 {
-        2 * self.calm_ms.saturating_sub(self.since_ms) / MEMORY_MS
+        2 * self.forgotten_ms.saturating_sub(self.since_ms) / MEMORY_MS
     }
 
     /// Returns the followed node if it was heard recently.
@@ -145,9 +145,9 @@ impl Liveness {
         self.silence_ms(now_ms) >= wait_ms + rank as u64 * STAGGER_MS
     }
 
-    /// Returns what this node holds against its leader, if it had one.
+    /// Returns what this node holds against the leader or candidate that it has followed.
     pub fn suspicion(&self, now_ms: u64) -> Option<Suspicion> {
-        let leader = self.followed.filter(|one| one.serves && one.node != self.me)?.node;
+        let leader = self.followed.filter(|one| one.node != self.me)?.node;
         Some(match self.is_gone {
             true => Suspicion::Gone { leader },
             false => Suspicion::Silent { leader, ms: self.silence_ms(now_ms) },
@@ -192,8 +192,8 @@ mod tests {
             self.liveness.hear(node(1), self.now_ms);
         }
 
-        /// Returns how long it listens in vain before it stands.
-        fn patience_ms(&mut self) -> u64 {
+        /// Returns how long it listens without a sign of life before it stands.
+        fn timeout_ms(&mut self) -> u64 {
             let start_ms = self.now_ms;
             while !self.liveness.is_turn(0, SILENCE_MS, self.now_ms) {
                 self.listen(1);
@@ -209,12 +209,12 @@ mod tests {
         assert!(!listener.liveness.is_turn(0, SILENCE_MS, listener.now_ms));
         assert!(listener.liveness.alive(listener.now_ms).is_some());
         assert_eq!(listener.liveness.tick(listener.now_ms), 5_000 - 2 * TICK_MS);
-        assert_eq!(listener.patience_ms(), SILENCE_MS - 2 * TICK_MS);
+        assert_eq!(listener.timeout_ms(), SILENCE_MS - 2 * TICK_MS);
     }
 
     #[test]
-    fn late_heartbeats_prolong_patience_for_a_while() {
-        for (gap_ms, punctual_s, patience_ms) in [
+    fn late_heartbeats_prolong_the_timeout_for_a_while() {
+        for (gap_ms, punctual_s, timeout_ms) in [
             (50, 0, 150),
             (130, 0, 310),
             (130, 40, 230),
@@ -225,7 +225,7 @@ mod tests {
             let mut listener = Listener::new(2);
             listener.hear_after(gap_ms);
             (0..punctual_s * 1_000 / HEARTBEAT_MS).for_each(|_| listener.hear_after(HEARTBEAT_MS));
-            assert_eq!(listener.patience_ms(), patience_ms, "{gap_ms} ms, {punctual_s} s ago");
+            assert_eq!(listener.timeout_ms(), timeout_ms, "{gap_ms} ms, {punctual_s} s ago");
         }
     }
 
@@ -237,7 +237,7 @@ mod tests {
         assert!(listener.liveness.alive(listener.now_ms).is_some());
         listener.liveness.give_up(node(1), listener.now_ms);
         assert!(listener.liveness.alive(listener.now_ms).is_none());
-        assert_eq!(listener.patience_ms(), 0);
+        assert_eq!(listener.timeout_ms(), 0);
     }
 
     #[test]
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn leader_learns_no_patience_from_its_own_probes() {
+    fn leader_learns_no_delay_from_its_own_probes() {
         let mut listener = Listener::new(1);
         listener.hear_after(100);
         assert_eq!(listener.liveness.grace_ms(), 0);

@@ -9,11 +9,14 @@ use kvasir_journal::{Acceptor, Acceptors, Candidate, Journal, Outbox, Standing};
 use crate::host::{Change, Host, Limits, Load, Output, Suspicion, Ticket};
 use crate::leader::{Leader, LeaderStats, Retained};
 use crate::liveness::{Followed, Liveness};
-use crate::message::{Message, Relayed};
+use crate::message::{Message, Relayed, transfer_ms};
 use crate::sender::{SendContext, Sender};
 
-/// A candidate without a majority, or a leader that has lost it, gives up after this long.
+/// A leader gives up after this long without a majority, and a candidate that others wait for after
+/// this long without a further promise.
 const MAJORITY_TIMEOUT_MS: u64 = 3_000;
+/// Takes the place of that while the candidate's own promise is synced, which a new ballot repeats.
+const OWN_PROMISE_TIMEOUT_MS: u64 = 10_000;
 
 /// The journal's partition in the node's cluster document.
 #[derive(Clone, Debug)]
@@ -32,7 +35,7 @@ pub struct Status {
     /// How often this process has taken over from another leader.
     pub takeovers: u64,
     /// How long the leader may now be silent.
-    pub patience_ms: u64,
+    pub leader_timeout_ms: u64,
     /// Present while this node leads.
     pub leading: Option<LeaderStats>,
 }
@@ -61,6 +64,8 @@ pub struct Member<T> {
     sender: Sender<T>,
     /// The highest round in any ballot that this node has seen.
     round: u64,
+    /// The ballot of its last promise, and until when the journal in that may be on its way.
+    promised: (Ballot, u64),
     takeovers: u64,
     journal_out: Outbox,
     out: Output<T>,
@@ -85,6 +90,7 @@ impl<T> Member<T> {
             retained: None,
             sender: Sender::new(id),
             round: 0,
+            promised: Default::default(),
             takeovers: 0,
             journal_out: Vec::new(),
             out: Output::default(),
@@ -173,8 +179,13 @@ impl<T> Member<T> {
     pub fn status(&self) -> Status {
         let leading =
             if let Role::Leader(leader) = &self.role { Some(leader.stats()) } else { None };
-        let patience_ms = self.routing.silence_ms + self.liveness.grace_ms();
-        Status { leader: self.sender.leader(), takeovers: self.takeovers, patience_ms, leading }
+        let leader_timeout_ms = self.routing.silence_ms + self.liveness.grace_ms();
+        Status {
+            leader: self.sender.leader(),
+            takeovers: self.takeovers,
+            leader_timeout_ms,
+            leading,
+        }
     }
 
     /// Returns the journal that this node has accepted.
@@ -223,6 +234,9 @@ impl<T> Member<T> {
         use kvasir_journal::Message::{Ack, Append, Outranked, Prepare, Promise};
         let now_ms = host.now_ms();
         match (message, &mut self.role) {
+            // A candidate asks at each tick.
+            (Prepare { ballot, .. }, _)
+                if ballot == self.promised.0 && now_ms < self.promised.1 => {}
             (Prepare { ballot, has }, role) => {
                 self.round = self.round.max(ballot.round);
                 let own = if let Role::Candidate { candidate, .. } = role {
@@ -246,8 +260,12 @@ impl<T> Member<T> {
                 self.liveness.note_append(from, now_ms);
             }
             (Ack(ack), Role::Leader(leader)) => leader.count(from, &ack),
-            (Promise { ballot, position, journal }, Role::Candidate { candidate, .. }) => {
+            (
+                Promise { ballot, position, journal },
+                Role::Candidate { candidate, since_ms, .. },
+            ) => {
                 if ballot == candidate.ballot() && candidate.count(from, position, journal) {
+                    *since_ms = now_ms;
                     self.lead_if_elected(host);
                 }
             }
@@ -355,25 +373,28 @@ impl<T> Member<T> {
     fn tick(&mut self, host: &impl Host) {
         let now_ms = host.now_ms();
         let stall_ms = self.liveness.tick(now_ms);
-        if let Role::Leader(leader) = &mut self.role {
-            leader.excuse(stall_ms, now_ms);
-        }
-        if let Some(node) = self.liveness.node().filter(|_| self.acceptor.is_promising()) {
+        let is_promising = self.acceptor.is_promising();
+        if let Some(node) = self.liveness.node().filter(|_| is_promising) {
             self.liveness.hear(node, now_ms);
         }
         self.sender.tick(&self.routing.acceptors, now_ms, &mut self.out);
+        let is_awaited = self.heartbeat().is_some();
         match &mut self.role {
             Role::Follower => {}
-            Role::Candidate { candidate, since_ms, .. }
-                if now_ms < *since_ms + MAJORITY_TIMEOUT_MS =>
-            {
-                candidate.ask(&mut self.journal_out);
+            Role::Candidate { candidate, since_ms, .. } => {
+                *since_ms = now_ms.min(*since_ms + stall_ms);
+                let timeout_ms =
+                    if is_promising { OWN_PROMISE_TIMEOUT_MS } else { MAJORITY_TIMEOUT_MS };
+                match is_awaited && now_ms >= *since_ms + timeout_ms {
+                    true => self.step_down(now_ms),
+                    false => candidate.ask(&mut self.journal_out),
+                }
             }
-            Role::Leader(leader) if now_ms < leader.confirmed_ms() + MAJORITY_TIMEOUT_MS => {
-                leader.tick(host, &mut self.out.stores);
-            }
-            Role::Candidate { .. } => self.step_down(now_ms),
-            Role::Leader(_) => {
+            Role::Leader(leader) => {
+                leader.excuse(stall_ms, now_ms);
+                if now_ms < leader.confirmed_ms() + MAJORITY_TIMEOUT_MS {
+                    return leader.tick(host, &mut self.out.stores);
+                }
                 self.out.suspicion = Some(Suspicion::NoMajority);
                 self.step_down(now_ms);
             }
@@ -403,8 +424,12 @@ impl<T> Member<T> {
             {
                 leader.poll(host, &mut self.journal_out, &mut self.out);
             }
-            let journal = self.journal_out.drain(..).map(|(to, one)| (to, Message::Journal(one)));
-            self.out.messages.extend(journal);
+            for (to, message) in self.journal_out.drain(..) {
+                if let kvasir_journal::Message::Promise { ballot, journal, .. } = &message {
+                    self.promised = (*ballot, now_ms + transfer_ms(journal));
+                }
+                self.out.messages.push((to, Message::Journal(message)));
+            }
             let own = Vec::from_iter(self.out.messages.extract_if(.., |(to, _)| *to == me));
             if own.is_empty() {
                 self.out.writes.extend(self.acceptor.take_writes());

@@ -121,6 +121,12 @@ pub enum Refusal {
     UnknownScript,
 }
 
+/// Returns how long a slow link takes for these bytes. They are not sent again before that.
+pub(crate) fn transfer_ms(bytes: &[u8]) -> u64 {
+    const BYTES_PER_MS: usize = 8 << 10;
+    (bytes.len() / BYTES_PER_MS) as u64
+}
+
 impl Message {
     /// Returns about the size of what it carries.
     pub fn bytes(&self) -> usize {

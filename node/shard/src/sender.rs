@@ -14,15 +14,16 @@ use kvasir_journal::planted::{Bug, is_planted};
 use kvasir_journal::{Acceptor, Acceptors};
 
 use crate::host::{Failure, Output, RequestResult, Waited};
-use crate::message::{Done, LARGE_REPLY_BYTES, Message, Refusal, Relayed, Run, Verdict, chunks};
+use crate::message::{
+    Done, LARGE_REPLY_BYTES, Message, Refusal, Relayed, Run, Verdict, chunks, transfer_ms,
+};
 
 /// Clients repeat a request after five seconds of silence, so the sender gives up well before.
 const GIVE_UP_MS: u64 = 2_500;
 /// A large request, or the second try of a read, gets at most this much more.
 const EXTRA_MAX_MS: u64 = 2_000;
-/// A request is repeated after this long, and a further millisecond for each of these many bytes.
+/// A request is repeated after this long, and the time for its transfer.
 const RESEND_MS: u64 = 400;
-const RESEND_BYTES_PER_MS: usize = 8 << 10;
 /// While the leader is unknown or silent for this long, the acceptors are asked for it as often.
 const ASK_MS: u64 = 60;
 /// A leader that answers nothing for this long, not even who leads, is addressed through an
@@ -254,10 +255,6 @@ impl<T> Sender<T> {
         }
         self.sent_floor = floor;
     }
-}
-
-fn transfer_ms(request: &Bytes) -> u64 {
-    (request.len() / RESEND_BYTES_PER_MS) as u64
 }
 
 fn votes_for(acceptor: &Acceptor, ballot: Ballot) -> bool {

@@ -60,14 +60,15 @@ fn leader_on_a_saturated_machine_is_given_time_until_that_has_passed() {
     run(async {
         let db = cluster(15, (3, 3), &[]).await;
         let old = leader(&db).await;
-        let patience = async || db.metric((old + 1) % 3, "kvasir_journal_patience_seconds").await;
+        let timeout =
+            async || db.metric((old + 1) % 3, "kvasir_journal_leader_timeout_seconds").await;
         for ms in [90, 90, 90, 150, 220, 220, 110] {
             freeze(&db, &[old], ms).await;
             assert_eq!(leader(&db).await, old, "after {ms} ms");
         }
-        assert!(patience().await > 0.45);
+        assert!(timeout().await > 0.45);
         sleep_secs(240).await;
-        assert!(patience().await < 0.16);
+        assert!(timeout().await < 0.16);
         freeze(&db, &[old], 220).await;
         assert_ne!(leader(&db).await, old);
     });
@@ -106,4 +107,16 @@ fn loss_of_a_node_fails_no_request_after_slow_commits_or_a_cut() {
             load.stop_without_errors(&db, old).await;
         });
     }
+}
+
+#[test]
+fn takeover_succeeds_on_disks_that_need_seconds_for_a_promise() {
+    run(async {
+        let mut db = cluster(18, (3, 3), &[]).await;
+        let old = leader(&db).await;
+        (0..3).for_each(|host| db.set_disk_latency(host, 900));
+        db.crash(old, Crash::DropAll).await;
+        sleep_secs(20).await;
+        assert_ne!(leader(&db).await, old);
+    });
 }

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use crate::background::{
     AntiEntropy, HintedHandoff, PartitionStreamer, ReclaimTask, TreeScrub, notify, purge, recount,
 };
+use crate::backpressure::Pressure;
 use crate::coordinator;
 use crate::edge::redis::lua::serial_scripts;
 use crate::pubsub::Broker;
@@ -72,6 +73,7 @@ pub(super) fn start_shard(
     shared: &NodeContext,
     world: &World,
     coordinator: &coordinator::Worker,
+    pressure: &Pressure,
 ) -> Option<JoinHandle<()>> {
     let (config, identity, clock) = (&shared.config, shared.identity, world.clock.clone());
     // A promise must also fit a full disk.
@@ -94,6 +96,7 @@ pub(super) fn start_shard(
         },
         scripts: serial_scripts(shared.redis_stats.clone(), move || clock.thread_cpu_time()),
         sweep_pace: SweepPace { pause: config.reclaim.pause.0, rate: config.reclaim.rate.0 },
+        suspensions: pressure.suspensions.clone(),
         drain: shared.drain.clone(),
     };
     Some(spawn_local(task.run()))

@@ -401,7 +401,7 @@ impl Worker {
         let mut tasks = background::start(&shared, &world, &coordinator);
         // A request then reaches the member without waking another thread.
         if migration.is_first_host() {
-            tasks.extend(background::start_shard(&shared, &world, &coordinator));
+            tasks.extend(background::start_shard(&shared, &world, &coordinator, &pressure));
         }
         let suspensions = pressure.suspensions.clone();
         tasks.push(tokio::task::spawn_local(async move { suspensions.run().await }));

@@ -26,12 +26,13 @@ use super::journal::JournalDisk;
 use super::loading::FRAME_KEYS;
 use super::owners::{OwnerHealth, Owners, room_bytes};
 use super::removal::{QUEUED_ROOTS_MAX, remove_pages};
-use super::signs_of_life::{log_suspicion, watch_leader};
+use super::signs_of_life::{SuspicionLog, watch_leader};
 use super::sweeper::{SweepPace, Sweeper};
 use crate::coordinator::Worker;
 use crate::peer::Request;
 use crate::replica::{ClusterView, FormedCluster};
 use crate::small_files::SmallFiles;
+use crate::suspension::Suspensions;
 
 /// One turn takes at most this many inputs.
 const INPUTS_MAX: usize = 1_024;
@@ -51,6 +52,8 @@ pub struct ShardTask {
     pub limits: Limits,
     pub scripts: Scripts,
     pub sweep_pace: SweepPace,
+    /// Those of its worker.
+    pub suspensions: Rc<Suspensions>,
     /// Turns true when the node stops.
     pub drain: watch::Receiver<bool>,
 }
@@ -79,11 +82,12 @@ struct Driver {
     needs_load: bool,
     writes: Vec<Write>,
     ticks: u64,
+    suspicions: SuspicionLog,
 }
 
 impl ShardTask {
     pub async fn run(self) {
-        let Self { handle, inbox: ShardInbox { mut inputs, promise }, worker, files, .. } = self;
+        let Self { handle, inbox: ShardInbox { inputs, promise }, worker, files, .. } = self;
         let views = worker.views.clone();
         views.wait_until(|| views.peek(|view| view.serial_databases() != 0)).await;
         let view = views.load();
@@ -100,7 +104,7 @@ impl ShardTask {
             pace,
         };
         spawn_local(sweeper.run());
-        let mut driver = Driver {
+        let driver = Driver {
             scripts: Rc::new(self.scripts),
             dead_roots,
             acceptors: routing.acceptors.writers().to_vec(),
@@ -117,29 +121,35 @@ impl ShardTask {
             needs_load: true,
             writes: Vec::new(),
             ticks: 0,
+            suspicions: SuspicionLog::default(),
         };
+        spawn_local(watching);
+        driver.run(inputs, &self.suspensions).await;
+    }
+}
+
+impl Driver {
+    async fn run(mut self, mut inputs: mpsc::UnboundedReceiver<Input>, suspensions: &Suspensions) {
         let (mut tick, mut arrived) = (interval(Duration::from_millis(TICK_MS)), Vec::new());
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        spawn_local(watching);
         let mut is_busy = false;
         loop {
             let next_turn = poll_fn(|cx| {
                 let is_tick = tick.poll_tick(cx).is_ready();
-                let has_disk_result = driver.poll_disk(cx);
+                let has_disk_result = self.poll_disk(cx);
                 let has_inputs = inputs.poll_recv_many(cx, &mut arrived, INPUTS_MAX).is_ready();
                 let is_due = is_tick || has_disk_result || has_inputs || is_busy;
                 if is_due { Poll::Ready(is_tick) } else { Poll::Pending }
             });
             let is_tick = next_turn.await;
-            is_busy = driver.turn(&mut arrived, is_tick);
+            is_busy = self.turn(&mut arrived, is_tick);
             if is_busy {
                 yield_now().await;
+                suspensions.end_series().await;
             }
         }
     }
-}
 
-impl Driver {
     fn now_ms(&self) -> u64 {
         self.started.elapsed().as_millis() as u64
     }
@@ -176,7 +186,7 @@ impl Driver {
         for store in out.stores.drain(..) {
             spawn_local(self.owners.clone().store(store, self.view.clone(), formed.clone()));
         }
-        out.suspicion.take().into_iter().for_each(log_suspicion);
+        out.suspicion.take().into_iter().for_each(|one| self.suspicions.write(one));
         let is_busy = out.is_busy;
         self.start_disk_job();
         if is_tick {

@@ -4,8 +4,10 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvasir_core::id::NodeId;
 use kvasir_shard::{HEARTBEAT_MS, Suspicion};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
+use tracing::{info, warn};
 
 use super::handle::{Input, ShardHandle};
 use crate::peer::{CallError, Peers, Reply, Request};
@@ -16,6 +18,7 @@ const BUSY_MAX: Duration = Duration::from_secs(3);
 /// How long a node takes to answer [`Request::Hold`].
 pub const HOLD: Duration = Duration::from_millis(200);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
+const LOG_PAUSE: Duration = Duration::from_secs(10);
 
 /// Sends the heartbeats. It needs a thread of its own, so that a busy leader does not seem dead:
 /// even the control thread waits for the store's locks while a large value is logged.
@@ -67,16 +70,30 @@ pub(super) async fn watch_leader(handle: ShardHandle, views: Arc<SharedView>, pe
     }
 }
 
-pub(super) fn log_suspicion(suspicion: Suspicion) {
-    match suspicion {
-        Suspicion::Silent { leader, ms } => {
-            tracing::warn!(%leader, ms, "the Redis journal's leader is silent; trying to take over");
+/// Logs why this node stands or steps down. One that cannot reach a live leader stands again and again.
+#[derive(Default)]
+pub(super) struct SuspicionLog(Option<(Option<NodeId>, Instant)>);
+
+impl SuspicionLog {
+    pub fn write(&mut self, suspicion: Suspicion) {
+        let subject = match suspicion {
+            Suspicion::Silent { leader, .. } | Suspicion::Gone { leader } => Some(leader),
+            Suspicion::NoMajority => None,
+        };
+        if self.0.is_some_and(|(last, at)| last == subject && at.elapsed() < LOG_PAUSE) {
+            return;
         }
-        Suspicion::Gone { leader } => {
-            tracing::info!(%leader, "the Redis journal's leader has left; trying to take over");
-        }
-        Suspicion::NoMajority => {
-            tracing::warn!("no majority of the Redis journal's nodes answers; no longer leading");
+        self.0 = Some((subject, Instant::now()));
+        match suspicion {
+            Suspicion::Silent { leader, ms } => {
+                warn!(%leader, ms, "the Redis journal's leader is silent; trying to take over");
+            }
+            Suspicion::Gone { leader } => {
+                info!(%leader, "the Redis journal's leader has left; trying to take over");
+            }
+            Suspicion::NoMajority => {
+                warn!("no majority of the Redis journal's nodes answers; no longer leading");
+            }
         }
     }
 }

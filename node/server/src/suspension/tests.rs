@@ -56,6 +56,22 @@ async fn only_a_write_that_may_have_waited_past_its_timeout_is_refused() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn long_turns_add_up_only_without_pauses() {
+    for pauses in [false, true] {
+        let test = async |connection: &mut Connection| {
+            for turn in 0..10 {
+                advance(Duration::from_millis(900 - 10 * turn)).await;
+                if pauses {
+                    connection.suspensions.end_series().await;
+                }
+            }
+            assert_eq!(connection.accepts(10).await, pauses);
+        };
+        after_suspension(Duration::ZERO, test).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn busy_reader_refuses_its_backlog_and_then_recovers() {
     let test = async |connection: &mut Connection| {
         connection.age.stop_watching();

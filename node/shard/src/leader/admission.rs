@@ -200,7 +200,7 @@ impl Leader {
 
     pub fn loaded(&mut self, load: &Load, record: Result<Bytes, String>, host: &impl Host) {
         let bytes = record.as_ref().map_or(0, Bytes::len);
-        if !self.loads.finish(load, bytes) {
+        if !self.loads.finish(load, bytes, host.generation()) {
             return;
         }
         let places = self.waiting.provide(&load.key, bytes, Some(host.now_ms()));

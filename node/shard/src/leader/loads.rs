@@ -1,7 +1,8 @@
 //! The loads that are planned or under way.
 //!
 //! A load is void once its record is written, because the change might be stored and evicted before
-//! the older record arrives.
+//! the older record arrives. It is repeated if a reclaim generation has begun meanwhile, because one
+//! owner might have replied with an outdated value, and another after erasing its tombstone.
 
 use std::collections::VecDeque;
 
@@ -10,7 +11,7 @@ use kvasir_core::version::Version;
 use kvasir_journal::planted::{Bug, is_planted};
 
 use super::load_window::LoadWindow;
-use crate::host::{Key, Load};
+use crate::host::{Host, Key, Load};
 
 pub(super) struct Loads {
     term: u64,
@@ -40,6 +41,7 @@ impl Loads {
                 key: key.clone(),
                 version,
                 id: (self.term, self.last_number),
+                generation: 0,
             });
             self.last_number
         });
@@ -55,12 +57,17 @@ impl Loads {
     }
 
     /// Begins as many loads as the window allows, and drops those that nobody needs any longer.
-    pub fn take(&mut self, now_ms: u64, is_needed: impl Fn(&Key) -> bool, out: &mut Vec<Load>) {
-        while let Some(load) = self.planned.pop_front_if(|_| self.window.has_room(now_ms)) {
+    pub fn take(
+        &mut self,
+        host: &impl Host,
+        is_needed: impl Fn(&Key) -> bool,
+        out: &mut Vec<Load>,
+    ) {
+        while let Some(load) = self.planned.pop_front_if(|_| self.window.has_room(host.now_ms())) {
             if self.is_awaited(&load) && is_needed(&load.key) {
                 self.window.begin();
                 self.begun += 1;
-                out.push(load);
+                out.push(Load { generation: host.generation(), ..load });
             } else if self.is_awaited(&load) {
                 self.awaited.remove(&load.key);
             }
@@ -71,13 +78,16 @@ impl Loads {
     }
 
     /// Notes the end of a load, and returns whether its result counts.
-    pub fn finish(&mut self, load: &Load, record_bytes: usize) -> bool {
+    pub fn finish(&mut self, load: &Load, record_bytes: usize, generation: u64) -> bool {
         if load.id.0 != self.term {
             return false;
         }
         self.window.finish(record_bytes);
         let counts = self.is_awaited(load) || is_planted(Bug::LateLoad);
-        if counts {
+        if counts && load.generation != generation && !is_planted(Bug::LoadAcrossErasure) {
+            self.planned.push_front(load.clone());
+            return false;
+        } else if counts {
             self.awaited.remove(&load.key);
         }
         counts

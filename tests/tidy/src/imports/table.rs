@@ -163,7 +163,7 @@ const NODE: &[ImportRule] = &[
             "replica",
         ],
     ),
-    ("shard", &["coordinator", "peer", "replica", "small_files"]),
+    ("shard", &["coordinator", "peer", "replica", "small_files", "suspension"]),
     ("edge/access", &["remote", "config"]),
     ("edge/admission", &["backpressure", "coordinator"]),
     ("edge/stats", &["diagnosis"]),

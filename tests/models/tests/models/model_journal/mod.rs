@@ -12,8 +12,9 @@
 //! that a script ends on a cold cache, whatever other requests do to its keys.
 
 mod clients;
-mod deposed;
+mod erasure;
 mod faults;
+mod lagging;
 mod node;
 mod owners;
 mod partition;

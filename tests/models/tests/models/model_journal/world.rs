@@ -171,8 +171,14 @@ impl World {
     }
 
     pub fn send(&mut self, from: usize, to: usize, message: &Message) {
-        if matches!(message, Message::Relay { .. }) {
-            self.note("relay");
+        match message {
+            Message::Relay { .. } => self.note("relay"),
+            Message::Journal(kvasir_journal::Message::Promise { journal, .. })
+                if !journal.is_empty() =>
+            {
+                self.note("journal in a promise");
+            }
+            _ => {}
         }
         self.disturb_takeover(from, to, message);
         let epoch = self.nodes[from].disk.document;

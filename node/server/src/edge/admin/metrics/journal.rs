@@ -29,7 +29,7 @@ impl MetricsPage {
             self.gauge(&format!("journal_{name}"), help, value as f64);
         }
         let help = "How long the leader may be silent before this node tries to take over.";
-        self.gauge("journal_patience_seconds", help, status.patience_ms as f64 / 1e3);
+        self.gauge("journal_leader_timeout_seconds", help, status.leader_timeout_ms as f64 / 1e3);
         let help = "Trees whose pages this node has yet to remove.";
         self.gauge("journal_dead_trees", help, cleanup.dead_roots.load(Relaxed) as f64);
         for (name, help, value) in [
