@@ -109,26 +109,26 @@ macro_rules! refuted {
 refuted! {
     accepting_below_a_promise: Planted(IgnorePromise), 7331;
     serving_an_old_routing_version: Planted(IgnoreVersion), 1978;
-    acknowledging_before_the_sync: Planted(AckUnsynced), 89;
-    keeping_the_own_journal: Planted(OwnJournal), 2;
-    replying_before_the_commit: Planted(ReplyEarly), 22;
+    acknowledging_before_the_sync: Planted(AckUnsynced), 102;
+    keeping_the_own_journal: Planted(OwnJournal), 6;
+    replying_before_the_commit: Planted(ReplyEarly), 24;
     reading_uncommitted_changes: Planted(DirtyRead), 147;
     reading_without_a_confirmation: Planted(NoConfirmation), 132;
     reading_without_the_vote_of_the_sender: Planted(NoSenderVote), 4672;
     journal_without_receipts: Planted(NoReceipts), 2;
-    running_a_copy_for_another_ballot: Planted(AnyBallot), 372;
-    running_an_old_copy: Planted(OldCopy), 26;
-    storing_before_the_commit: Planted(StoreEarly), 346;
+    running_a_copy_for_another_ballot: Planted(AnyBallot), 402;
+    running_an_old_copy: Planted(OldCopy), 48;
+    storing_before_the_commit: Planted(StoreEarly), 719;
     trimming_before_the_store: Planted(TrimEarly), 9;
     evicting_before_the_store: Planted(EvictEarly), 1;
-    counting_a_late_load: Planted(LateLoad), 328;
-    expiring_without_a_change: Planted(SilentExpiry), 53;
-    keeping_an_outdated_cache: Planted(KeepCache), 730;
+    counting_a_late_load: Planted(LateLoad), 546;
+    expiring_without_a_change: Planted(SilentExpiry), 79;
+    keeping_an_outdated_cache: Planted(KeepCache), 1026;
     continuing_the_versions_after_a_loss: Planted(LowVersions), 206;
-    forgetting_a_promise: ForgetPromise, 198;
+    forgetting_a_promise: ForgetPromise, 305;
     loading_from_one_owner: LoadOne, 0;
     storing_on_one_owner: StoreOne, 36;
-    voting_without_a_reload: NoReload, 89;
-    voting_after_a_rollback: TrustRollback, 147;
+    voting_without_a_reload: NoReload, 158;
+    voting_after_a_rollback: TrustRollback, 198;
     clearing_without_settling: ClearUnsettled, 440;
 }
