@@ -12,6 +12,7 @@
 //! that a script ends on a cold cache, whatever other requests do to its keys.
 
 mod clients;
+mod deposed;
 mod erasure;
 mod faults;
 mod lagging;
@@ -107,14 +108,12 @@ macro_rules! refuted {
 }
 
 refuted! {
-    accepting_below_a_promise: Planted(IgnorePromise), 7331;
     serving_an_old_routing_version: Planted(IgnoreVersion), 1978;
     acknowledging_before_the_sync: Planted(AckUnsynced), 102;
     keeping_the_own_journal: Planted(OwnJournal), 6;
     replying_before_the_commit: Planted(ReplyEarly), 24;
     reading_uncommitted_changes: Planted(DirtyRead), 147;
     reading_without_a_confirmation: Planted(NoConfirmation), 132;
-    reading_without_the_vote_of_the_sender: Planted(NoSenderVote), 4672;
     journal_without_receipts: Planted(NoReceipts), 2;
     running_a_copy_for_another_ballot: Planted(AnyBallot), 402;
     running_an_old_copy: Planted(OldCopy), 48;
