@@ -3,14 +3,17 @@
 //! Commands reach the [`Keyspace`] only through here, so it never sees an invalid key.
 
 use bytes::Bytes;
+use kvasir_core::access::Rights;
 use kvasir_core::limits::KEY_MAX_BYTES;
 use kvasir_core::redis::number::parse_integer;
+use kvasir_core::ring::DATABASES;
 use kvasir_core::version::RedisType;
 use kvasir_pages::{Splice, Version};
 
 use crate::data::{BYTES_PER_WORK, Data, LOOKUP_WORK};
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::{Entry, Keyspace, Stamp};
+use crate::outcome::Published;
 use crate::reply::ReplyWriter;
 use crate::scripts::Scripts;
 
@@ -73,6 +76,9 @@ pub(crate) fn keyword<T: Copy>(argument: &[u8], words: &[(&str, T)]) -> Option<T
     found.map(|(_, meaning)| *meaning)
 }
 
+/// What scripts may do in each database. They cannot use one with `None` at all.
+pub(crate) type Grants = [Option<Rights>; DATABASES.len()];
+
 pub(crate) struct Call<'a> {
     pub data: Data<'a>,
     pub context: Context<'a>,
@@ -83,6 +89,12 @@ pub(crate) struct Call<'a> {
     pub reply: ReplyWriter,
     pub hits: u32,
     pub misses: u32,
+    pub grants: &'a Grants,
+    pub published: Vec<Published>,
+    pub may_block: bool,
+    /// The type that a blocking command has looked for without success, and how many of its first
+    /// keys it waits on.
+    pub awaited: Option<(RedisType, usize)>,
 }
 
 fn of_kind(entry: Option<Entry>, kind: RedisType) -> CommandResult<Option<Entry>> {
@@ -93,7 +105,11 @@ fn of_kind(entry: Option<Entry>, kind: RedisType) -> CommandResult<Option<Entry>
 }
 
 impl<'a> Call<'a> {
-    pub fn new(keyspace: &'a mut dyn Keyspace, context: Context<'a>, reply: ReplyWriter) -> Self {
+    pub fn new(
+        keyspace: &'a mut dyn Keyspace,
+        (context, grants): (Context<'a>, &'a Grants),
+        reply: ReplyWriter,
+    ) -> Self {
         let Context { version, name_seed, limits, .. } = context;
         let Limits { page_bytes, work_max, copied_max_bytes: copyable_bytes, .. } = limits;
         let data = Data {
@@ -106,7 +122,20 @@ impl<'a> Call<'a> {
             copyable_bytes,
             has_added: false,
         };
-        Self { data, context, name: "", database: 0, reply, hits: 0, misses: 0 }
+        let (name, database, hits, misses, published, awaited) = Default::default();
+        Self {
+            data,
+            context,
+            name,
+            database,
+            reply,
+            hits,
+            misses,
+            grants,
+            published,
+            may_block: false,
+            awaited,
+        }
     }
 
     /// Returns another seed on each call.

@@ -94,7 +94,7 @@ impl CopyOptions {
     }
 }
 
-fn database(text: &[u8]) -> CommandResult<u8> {
+pub(crate) fn database(text: &[u8]) -> CommandResult<u8> {
     let Ok(number) = i32::try_from(integer(text)?) else {
         // The missing word is Redis's.
         let text = "ERR value is out of range, value must between -2147483648 and 2147483647";

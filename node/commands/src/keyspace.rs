@@ -28,6 +28,14 @@ impl Entry {
 /// Identifies the last change of a key. `WATCH` returns it, and `EXEC` compares it.
 pub type Stamp = [u64; 3];
 
+/// One step of a listing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Listed {
+    pub keys: Vec<(Bytes, RedisType)>,
+    /// The next cursor, or `None` after the last step.
+    pub next: Option<u64>,
+}
+
 /// Why a page cannot be read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Missing {
@@ -38,7 +46,7 @@ pub enum Missing {
 
 /// The databases, as one request sees them. Its own changes are visible to it at once.
 ///
-/// Any key or page may be unloaded. The keyspace then notes it, and the run goes on as if it were
+/// Anything may be unloaded. The keyspace then notes it, and the run goes on as if it were
 /// absent, to find what else it needs. The reply and the changes of such a run mean nothing.
 pub trait Keyspace {
     /// Returns `None` if the key is absent or has expired.
@@ -48,6 +56,15 @@ pub trait Keyspace {
     fn put(&mut self, database: u8, key: &Bytes, entry: Option<Entry>, splice: Option<Splice>);
 
     fn stamp(&mut self, database: u8, key: &Bytes) -> Stamp;
+
+    /// Returns when the key was last set or deleted, in Unix milliseconds, if that is still known.
+    fn written_ms(&mut self, database: u8, key: &Bytes) -> Option<u64>;
+
+    /// Returns about `count` keys from a cursor on. It may leave out those that do not match.
+    fn list(&mut self, database: u8, pattern: &Bytes, cursor: u64, count: usize) -> Listed;
+
+    /// Returns how many subscribers a message on this channel would reach.
+    fn receivers(&mut self, channel: &Bytes) -> u64;
 
     /// Returns a page in this version, or else in its last one.
     fn page(&mut self, name: Bytes, version: Option<Version>) -> Result<Bytes, Missing>;

@@ -9,6 +9,8 @@
 //! that, it changes a `collection` as a draft, which it saves last.
 
 mod access;
+mod bit_fields;
+mod bitmaps;
 mod call;
 mod collection;
 mod combining;
@@ -19,6 +21,8 @@ mod hashes;
 mod introspection;
 mod keys;
 mod keyspace;
+mod lcs;
+mod listings;
 mod lists;
 mod named;
 mod outcome;
@@ -35,17 +39,20 @@ mod strings;
 mod table;
 mod trees;
 mod ttl;
+mod whole_keys;
 mod wire;
 
 pub use access::KeyUse;
 pub use call::{Context, Limits, is_valid_key};
 pub use error::Stopped;
-pub use keyspace::{Entry, Keyspace, Missing, Stamp};
-pub use outcome::{MalformedOutcome, Outcome, Replies, Reply};
-pub use request::{MalformedRequest, Request, RequestBuilder, RunReport};
+pub use keyspace::{Entry, Keyspace, Listed, Missing, Stamp};
+pub use listings::{CURSOR_END, CURSOR_SHIFT, ScanStep};
+pub use outcome::{MalformedOutcome, Outcome, Published, Replies, Reply};
+pub use request::{Awaited, MalformedRequest, Request, RequestBuilder, RunReport};
 pub use scripts::Scripts;
 pub use table::{COMMANDS, Command, find};
 pub use trees::root_owner;
+pub use whole_keys::WholeKey;
 
 #[cfg(test)]
 mod tests;

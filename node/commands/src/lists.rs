@@ -151,9 +151,13 @@ fn move_element(call: &mut Call, args: &[Bytes], ends: [Direction; 2]) -> Comman
     call.reply.bulk_or_null(values.first().map(|value| &value[..]))
 }
 
+/// Parses those of `LMOVE`.
+pub(crate) fn ends(args: &[Bytes]) -> CommandResult<[Direction; 2]> {
+    Ok(keyword(&args[3], ENDS).zip(keyword(&args[4], ENDS)).ok_or(CommandError::SYNTAX)?.into())
+}
+
 pub(crate) fn lmove(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    let ends = keyword(&args[3], ENDS).zip(keyword(&args[4], ENDS)).ok_or(CommandError::SYNTAX)?;
-    move_element(call, args, ends.into())
+    move_element(call, args, ends(args)?)
 }
 
 pub(crate) fn rpoplpush(call: &mut Call, args: &[Bytes]) -> CommandResult {

@@ -6,7 +6,6 @@
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use kvasir_core::glob::Matcher;
 use kvasir_core::version::RedisType;
 use kvasir_pages::{Direction, Element};
 use kvasir_script::format_double;
@@ -20,6 +19,7 @@ use crate::call::{Call, integer, keyword};
 use crate::collection::{Collection, Probe};
 use crate::data::Data;
 use crate::error::{CommandError, CommandResult};
+use crate::listings::retain_matches;
 use crate::reply::ReplyWriter;
 use crate::scores::decode_score;
 
@@ -35,7 +35,6 @@ const SCAN_COUNT_DEFAULT: usize = 100;
 const SCAN_BYTES: usize = 4 << 20;
 /// As in Redis, one step of a scan returns all of such a collection, unless its elements are longer.
 const SHORT_ELEMENT_BYTES: usize = HASH_BYTES + 2 * 64;
-const MATCH_STEPS_PER_WORK: usize = 32;
 /// The most picks that may repeat.
 const PICKS_MAX: u64 = 100_000;
 /// Picking one element by its rank costs as much as reading this many in a row.
@@ -285,10 +284,7 @@ pub(crate) fn scan(call: &mut Call, args: &[Bytes], kind: RedisType) -> CommandR
     let options = ScanOptions::parse(if collection.is_empty() { &[] } else { &args[3..] }, kind)?;
     let (mut found, next) = collection.scan(&mut call.data, cursor, options.count)?;
     if let Some(pattern) = options.pattern {
-        let mut matcher = Matcher::default();
-        found.retain(|(name, _)| matcher.is_match(pattern, name));
-        call.data.charge(matcher.spent() / MATCH_STEPS_PER_WORK)?;
-        matcher.finish().map_err(|error| CommandError::formatted(format!("ERR {error}")))?;
+        retain_matches(&mut call.data, &mut found, pattern)?;
     }
     call.reply.array(2)?;
     call.reply.bulk(next.to_string().as_bytes())?;

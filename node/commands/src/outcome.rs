@@ -1,24 +1,26 @@
 //! What a run of a request returns, and its encoding.
 //!
 //! ```text
-//! outcome = ABORTED | REPLIED hits:u32 misses:u32 item*
+//! outcome = ABORTED | REPLIED hits:u32 misses:u32 item* message*
 //! item    = length:u32 resp | STAMP:u32 stamp
+//! message = MESSAGE:u32 database:u8 channel payload
 //! ```
 //!
 //! Numbers are little-endian and of fixed width, so that they can be filled in afterwards, and a
-//! reply is written only once. Receipts keep outcomes, so later versions must read this format.
+//! reply is written only once. A channel and a payload follow their lengths as varints. Receipts keep outcomes, so later versions must read this format.
 
 use bytes::{Buf, Bytes};
 
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Stamp;
 use crate::reply::ReplyWriter;
-use crate::wire::{Reader, put_stamp};
+use crate::wire::{Reader, VARINT_MAX_BYTES, put_bytes, put_stamp};
 
 const ABORTED: u8 = 0;
 const REPLIED: u8 = 1;
 /// Takes the place of a reply's length. No reply is that long.
 const STAMP: u32 = u32::MAX;
+const MESSAGE: u32 = STAMP - 1;
 const HEADER_BYTES: usize = 9;
 const LENGTH_BYTES: usize = size_of::<u32>();
 /// Enough for a status, a number or a short string.
@@ -38,9 +40,19 @@ pub struct Replies {
     pub hits: u64,
     /// The lookups that Redis counts in `keyspace_misses`.
     pub misses: u64,
+    /// The sender has to publish these before it replies.
+    pub published: Vec<Published>,
     /// The items that were not yet returned. They are known to be well-formed.
     items: Bytes,
     count: usize,
+}
+
+/// A message that a script has published.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Published {
+    pub database: u8,
+    pub channel: Bytes,
+    pub payload: Bytes,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -70,14 +82,21 @@ impl Replies {
         let mut reader = Reader::new(&bytes);
         reader.u8()?;
         let (hits, misses) = (reader.u32()?.into(), reader.u32()?.into());
-        let mut count = 0;
+        let (mut count, mut published) = (0, Vec::new());
         while reader.remaining() > 0 {
             let length = reader.u32()?;
+            if length == MESSAGE {
+                let (database, channel) = (reader.database()?, reader.bytes()?);
+                published.push(Published { database, channel, payload: reader.bytes()? });
+                continue;
+            } else if !published.is_empty() {
+                return None;
+            }
             reader.take(if length == STAMP { size_of::<Stamp>() } else { length as usize })?;
             count += 1;
         }
         bytes.advance(HEADER_BYTES);
-        Some(Self { hits, misses, items: bytes, count })
+        Some(Self { hits, misses, published, items: bytes, count })
     }
 }
 
@@ -105,7 +124,7 @@ pub(crate) fn aborted() -> Bytes {
 
 /// Starts the outcome of a request that runs.
 pub(crate) fn begin(items: usize, max_bytes: usize, resp3: bool) -> ReplyWriter {
-    let max_bytes = max_bytes.min(STAMP as usize);
+    let max_bytes = max_bytes.min(MESSAGE as usize);
     let mut buffer = Vec::with_capacity(HEADER_BYTES + max_bytes.min(items * USUAL_ITEM_BYTES));
     buffer.push(REPLIED);
     buffer.resize(HEADER_BYTES, 0);
@@ -144,6 +163,16 @@ pub(crate) fn add_stamp(writer: &mut ReplyWriter, stamp: Stamp) -> CommandResult
     Ok(())
 }
 
+pub(crate) fn add_message(writer: &mut ReplyWriter, message: &Published) -> CommandResult {
+    let Published { database, channel, payload } = message;
+    writer.reserve(LENGTH_BYTES + 1 + 2 * VARINT_MAX_BYTES + channel.len() + payload.len())?;
+    writer.buffer.extend_from_slice(&MESSAGE.to_le_bytes());
+    writer.buffer.push(*database);
+    put_bytes(&mut writer.buffer, channel);
+    put_bytes(&mut writer.buffer, payload);
+    Ok(())
+}
+
 pub(crate) fn finish(mut writer: ReplyWriter, hits: u32, misses: u32) -> Bytes {
     let counts = [hits, misses].map(u32::to_le_bytes);
     writer.buffer[1..HEADER_BYTES].copy_from_slice(counts.as_flattened());
@@ -163,5 +192,8 @@ mod tests {
         for malformed in [Bytes::new(), bytes.slice(..5), bytes.slice(..17), bytes.slice(1..)] {
             assert_eq!(Outcome::decode(malformed), Err(MalformedOutcome));
         }
+        let publishing = request("eval redis.call('publish','c','hi') 0");
+        let bytes = MemoryKeyspace::new().run(&publishing, LIMITS).unwrap();
+        assert_eq!(bytes[9..], b"\x05\0\0\0$-1\r\n\xfe\xff\xff\xff\0\x01c\x02hi"[..]);
     }
 }

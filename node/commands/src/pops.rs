@@ -1,15 +1,24 @@
-//! The pops from the first of several lists or sorted sets. Those with a timeout do not wait here,
-//! as in a transaction or script of Redis.
+//! The pops from the first of several lists or sorted sets, and the moves that may wait.
+//!
+//! Nothing waits here. A command that finds nothing replies as for a timeout, and notes what it has
+//! looked for. The leader runs a [blocking](RequestBuilder::blocking) request again once that is there.
+
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::version::RedisType::{self, List, SortedSet};
 use kvasir_pages::Direction::{self, Backward, Forward};
+use kvasir_script::Reply;
 
 use crate::call::{Call, at_least, keyword};
 use crate::collection::{Collection, take};
 use crate::error::{CommandError, CommandResult};
+use crate::keyspace::Stamp;
 use crate::lists::{self, ENDS};
+use crate::request::RequestBuilder;
+use crate::scripts::read_reply;
 use crate::sorted_sets::reply_popped;
+use crate::table::{self, Command};
 
 /// Parses the optional count after a pop's key.
 pub(crate) fn pop_count(
@@ -60,6 +69,7 @@ impl<'a> Pop<'a> {
                 return self.pop(call, key, collection);
             }
         }
+        call.awaited = Some((self.kind, self.keys.len()));
         call.reply.null_array()
     }
 
@@ -82,13 +92,13 @@ impl<'a> Pop<'a> {
     }
 }
 
-fn check_timeout(text: &[u8]) -> CommandResult {
+fn check_timeout(text: &[u8]) -> CommandResult<Duration> {
     let seconds = std::str::from_utf8(text).ok().and_then(|text| text.parse::<f64>().ok());
     Err(CommandError::new(match seconds.map_or(f64::NAN, |seconds| (seconds * 1_000.0).ceil()) {
         ms if ms.is_nan() => "ERR timeout is not a float or out of range",
         ms if ms < 0.0 => "ERR timeout is negative",
         ms if ms >= i64::MAX as f64 => "ERR timeout is out of range",
-        _ => return Ok(()),
+        ms => return Ok(Duration::from_millis(ms as u64)),
     }))
 }
 
@@ -138,11 +148,82 @@ pub(crate) fn bzpopmax(call: &mut Call, args: &[Bytes]) -> CommandResult {
 }
 
 pub(crate) fn blmove(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    lists::ends(args)?;
     check_timeout(&args[5])?;
-    lists::lmove(call, args)
+    move_or_wait(call, args, lists::lmove)
 }
 
 pub(crate) fn brpoplpush(call: &mut Call, args: &[Bytes]) -> CommandResult {
     check_timeout(&args[3])?;
-    lists::rpoplpush(call, args)
+    move_or_wait(call, args, lists::rpoplpush)
+}
+
+fn move_or_wait(
+    call: &mut Call,
+    args: &[Bytes],
+    move_element: fn(&mut Call, &[Bytes]) -> CommandResult,
+) -> CommandResult {
+    if call.may_block && call.peek_as(&args[1], List)?.is_none() {
+        call.awaited = Some((List, 1));
+        return call.reply.null_array();
+    }
+    move_element(call, args)
+}
+
+impl Command {
+    /// Returns how long a call may wait, where zero means for ever. Returns `None` for a command that
+    /// never waits, and for an invalid timeout.
+    pub fn timeout(&self, args: &[Bytes]) -> Option<Duration> {
+        let text = match self.name {
+            "blmpop" | "bzmpop" => args.get(1),
+            "blpop" | "brpop" | "bzpopmin" | "bzpopmax" | "blmove" | "brpoplpush" => args.last(),
+            _ => None,
+        };
+        check_timeout(text?).ok()
+    }
+}
+
+/// Collects the strings and scores of a reply.
+fn flatten(reply: Reply, words: &mut Vec<Bytes>) {
+    match reply {
+        Reply::Bulk(word) => words.push(word),
+        Reply::Array(items) => items.into_iter().for_each(|item| flatten(item, words)),
+        _ => {}
+    }
+}
+
+impl RequestBuilder {
+    /// Undoes a [blocking](Self::blocking) command that had these replies, unless a flush has come in
+    /// between. Adds nothing if it has taken nothing away, as after a timeout or a move.
+    pub fn give_back(
+        &mut self,
+        database: u8,
+        (command, args): (&Command, &[Bytes]),
+        (mut reply, [incarnation, ..]): (Bytes, Stamp),
+    ) {
+        let mut words = Vec::new();
+        read_reply(&mut reply).into_iter().for_each(|reply| flatten(reply, &mut words));
+        let [key, taken @ ..] = &words[..] else { return };
+        let is_left = || Pop::parse(&args[2..], List).is_ok_and(|pop| pop.end == Forward);
+        let (name, option) = match command.name {
+            "blpop" => ("lpush", None),
+            "brpop" => ("rpush", None),
+            "blmpop" => (if is_left() { "lpush" } else { "rpush" }, None),
+            "bzpopmin" | "bzpopmax" | "bzmpop" => ("zadd", Some("nx".into())),
+            _ => return,
+        };
+        let start = [Bytes::new(), incarnation.to_string().into(), name.into(), key.clone()];
+        // Backwards, a member also follows its score.
+        let all = start.into_iter().chain(option).chain(taken.iter().rev().cloned());
+        self.command(database, &table::UNLESS_FLUSHED, &Vec::from_iter(all));
+    }
+}
+
+/// Takes an incarnation and a command, which it runs if its key's database still has that one.
+pub(crate) fn unless_flushed(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    let command = table::find(&args[2]).ok_or(CommandError::SYNTAX)?;
+    match call.stamp(&args[3])[0].to_string().as_bytes() == args[1] {
+        true => command.run(call, &args[2..]),
+        false => call.reply.null(),
+    }
 }

@@ -3,6 +3,7 @@
 //! ```text
 //! request = protocol:u8 part*
 //! part    = WATCH database:u8 key | REQUIRE database:u8 key stamp | code database:u8 count argument*
+//!         | GRANT database:u8 may_read:u8 may_write:u8 | BLOCK database:u8
 //! ```
 //!
 //! Codes and counts are varints, and keys and arguments follow their lengths. A command's code
@@ -11,26 +12,27 @@
 use std::ops::Range;
 
 use bytes::Bytes;
-use kvasir_core::ring::DATABASES;
+use kvasir_core::access::Rights;
+use kvasir_core::version::RedisType;
 use smallvec::SmallVec;
 
 use crate::access::KeyUse;
-use crate::call::{Call, Context, is_valid_key, stamp_of};
+use crate::call::{Call, Context, Grants, is_valid_key, stamp_of};
 use crate::counters::integer_text;
 use crate::data::BYTES_PER_WORK;
 use crate::error::{CommandError, CommandResult, Stopped};
 use crate::keyspace::{Keyspace, Stamp};
 use crate::outcome;
 use crate::table::{self, Command};
-use crate::wire::{Reader, put_bytes, put_stamp, put_varint};
+use crate::wire::{Reader, VARINT_MAX_BYTES, put_bytes, put_stamp, put_varint};
 
 const RESP2: u8 = 2;
 const RESP3: u8 = 3;
 const WATCH: usize = 0;
 const REQUIRE: usize = 1;
-const _: () = assert!(REQUIRE < table::FIRST_CODE);
-/// The longest encoding of a code, count or length.
-const VARINT_MAX_BYTES: usize = 5;
+const GRANT: usize = 5;
+const BLOCK: usize = 6;
+const _: () = assert!(BLOCK < table::FIRST_CODE);
 
 /// Encodes a request. Its *items* are the commands and watches, which have one reply each.
 #[derive(Clone, Debug)]
@@ -40,17 +42,19 @@ pub struct RequestBuilder {
     protocol: u8,
     items: usize,
     may_write: bool,
+    has_scripts: bool,
 }
 
 impl RequestBuilder {
     pub fn new(resp3: bool) -> Self {
         let protocol = if resp3 { RESP3 } else { RESP2 };
-        Self { buffer: Vec::new(), protocol, items: 0, may_write: false }
+        Self { buffer: Vec::new(), protocol, items: 0, may_write: false, has_scripts: false }
     }
 
     /// Adds a command. `args` begin with its name. If their number is wrong, its reply says so.
     pub fn command(&mut self, database: u8, command: &'static Command, args: &[Bytes]) {
         self.may_write |= command.may_write_with(args);
+        self.has_scripts |= command.is_script();
         let args = args.get(1..).unwrap_or_default();
         let args_bytes: usize = args.iter().map(|arg| VARINT_MAX_BYTES + arg.len()).sum();
         self.begin_part(command.code, database, VARINT_MAX_BYTES + args_bytes);
@@ -69,6 +73,21 @@ impl RequestBuilder {
             &table::REMOVE_PAGES,
             &[Bytes::new(), root.clone(), integer_text(leaves.into())],
         );
+    }
+
+    /// Adds the only command of a request that may wait. Its reply is followed by a stamp, which
+    /// [`Self::give_back`] needs.
+    pub fn blocking(&mut self, database: u8, command: &'static Command, args: &[Bytes]) {
+        self.begin_part(BLOCK, database, 0);
+        self.command(database, command, args);
+        let mut keys = command.key_uses(database, args).map(|used| used.key);
+        self.watch(database, &keys.find(|key| is_valid_key(key)).unwrap_or_default());
+    }
+
+    /// Lets the request's scripts use a database. They can use no other.
+    pub fn grant(&mut self, database: u8, may_read: bool, may_write: bool) {
+        self.begin_part(GRANT, database, 2);
+        self.buffer.extend([may_read, may_write].map(u8::from));
     }
 
     /// Adds an item whose reply is the key's stamp.
@@ -113,6 +132,10 @@ impl RequestBuilder {
         self.may_write
     }
 
+    pub fn has_scripts(&self) -> bool {
+        self.has_scripts
+    }
+
     pub fn finish(mut self) -> Bytes {
         if self.buffer.is_empty() {
             self.buffer.push(self.protocol);
@@ -137,6 +160,16 @@ pub struct Request {
     /// The arguments of all items. Those of a command begin with its name.
     args: SmallVec<Bytes, 5>,
     conditions: Vec<Condition>,
+    grants: Grants,
+    may_block: bool,
+}
+
+/// A key whose change may end the wait of a blocking command, if it then has this type.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Awaited {
+    pub database: u8,
+    pub key: Bytes,
+    pub kind: RedisType,
 }
 
 pub struct RunReport {
@@ -146,6 +179,8 @@ pub struct RunReport {
     pub work: usize,
     /// Whether it has written a string or an element, and not only removed some.
     pub has_added: bool,
+    /// Present if the request has to wait. Its outcome is then that of a timeout.
+    pub awaited: Option<Vec<Awaited>>,
 }
 
 #[derive(Clone, Debug)]
@@ -173,12 +208,14 @@ impl Request {
             Some(RESP3) => true,
             _ => return Err(MalformedRequest::Encoding),
         };
-        let mut request =
-            Self { resp3, items: SmallVec::new(), args: SmallVec::new(), conditions: Vec::new() };
+        let (items, args, conditions, grants, may_block) = Default::default();
+        let mut request = Self { resp3, items, args, conditions, grants, may_block };
         while reader.remaining() > 0 {
             let part = match reader.varint().ok_or(MalformedRequest::Encoding)? {
                 WATCH => request.decode_item(None, &mut reader),
                 REQUIRE => request.decode_condition(&mut reader),
+                GRANT => request.decode_grant(&mut reader),
+                BLOCK => reader.database().map(|_| request.may_block = true),
                 code => {
                     let command =
                         table::by_code(code).ok_or(MalformedRequest::UnknownCommand(code));
@@ -195,7 +232,7 @@ impl Request {
         command: Option<&'static Command>,
         reader: &mut Reader,
     ) -> Option<()> {
-        let (database, start) = (decode_database(reader)?, self.args.len());
+        let (database, start) = (reader.database()?, self.args.len());
         let count = match command {
             Some(command) => {
                 self.args.push(Bytes::from_static(command.name.as_bytes()));
@@ -211,8 +248,15 @@ impl Request {
     }
 
     fn decode_condition(&mut self, reader: &mut Reader) -> Option<()> {
-        let database = decode_database(reader)?;
+        let database = reader.database()?;
         self.conditions.push(Condition { database, key: reader.bytes()?, stamp: reader.stamp()? });
+        Some(())
+    }
+
+    fn decode_grant(&mut self, reader: &mut Reader) -> Option<()> {
+        let database = reader.database()?;
+        let mut right = |right| Some(if reader.u8()? == 1 { right } else { Rights::NONE });
+        self.grants[usize::from(database)] = Some(right(Rights::READ)? | right(Rights::WRITE)?);
         Some(())
     }
 
@@ -266,21 +310,32 @@ impl Request {
     pub fn run(&self, keyspace: &mut dyn Keyspace, context: Context) -> RunReport {
         if self.conditions.iter().any(|one| stamp_of(keyspace, one.database, &one.key) != one.stamp)
         {
-            return RunReport { outcome: Ok(outcome::aborted()), work: 0, has_added: false };
+            let outcome = Ok(outcome::aborted());
+            return RunReport { outcome, work: 0, has_added: false, awaited: None };
         }
         let reply = outcome::begin(self.items.len(), context.limits.reply_max_bytes, self.resp3);
-        let mut call = Call::new(keyspace, context, reply);
+        let mut call = Call::new(keyspace, (context, &self.grants), reply);
+        call.may_block = self.may_block;
         // Any other error has become its item's reply.
-        let stopped = self.items.iter().find_map(|item| match self.run_item(item, &mut call) {
-            Err(CommandError::Stopped(reason)) => Some(reason),
-            _ => None,
+        let result = self.items.iter().try_for_each(|item| self.run_item(item, &mut call));
+        let result = result.and_then(|()| {
+            call.published.iter().try_for_each(|one| outcome::add_message(&mut call.reply, one))
         });
         RunReport {
             work: call.data.work + call.reply.buffer.len() / BYTES_PER_WORK,
             has_added: call.data.has_added,
-            outcome: stopped
-                .map_or_else(|| Ok(outcome::finish(call.reply, call.hits, call.misses)), Err),
+            awaited: call.awaited.filter(|_| self.may_block).and_then(|one| self.awaited(one)),
+            outcome: match result {
+                Err(CommandError::Stopped(reason)) => Err(reason),
+                _ => Ok(outcome::finish(call.reply, call.hits, call.misses)),
+            },
         }
+    }
+
+    fn awaited(&self, (kind, count): (RedisType, usize)) -> Option<Vec<Awaited>> {
+        let Item { database, command, args } = self.items.first()?;
+        let uses = (*command)?.key_uses(*database, &self.args[args.clone()]).take(count);
+        Some(uses.map(|used| Awaited { database: used.database, key: used.key, kind }).collect())
     }
 
     fn run_item(&self, item: &Item, call: &mut Call) -> CommandResult {
@@ -294,10 +349,6 @@ impl Request {
         let result = command.run(call, args);
         outcome::end_reply(&mut call.reply, start, result)
     }
-}
-
-fn decode_database(reader: &mut Reader) -> Option<u8> {
-    reader.u8().filter(|database| usize::from(*database) < DATABASES.len())
 }
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! `EVAL` and its variants. A script's calls run like other commands, on any keys of its database.
+//! `EVAL` and its variants. A script's calls run like other commands, on any keys, and
+//! each is checked against the rights that its request carries.
 //!
 //! The sender has checked that the script exists. `EVALSHA` carries only its name, and stops the
 //! request if this node lacks the source. The sender then repeats that as `EVAL`.
@@ -8,12 +9,15 @@ use std::cell::RefCell;
 use bytes::Bytes;
 use foldhash::HashMap;
 use kvasir_core::access::Rights;
+use kvasir_core::limits::KEY_MAX_BYTES;
 use kvasir_core::redis::number::parse_integer;
 use kvasir_script::{Aborted, Engine, Reply, sha1_hex};
 
 use crate::call::{Call, integer};
 use crate::data::BYTES_PER_WORK;
 use crate::error::{CommandError, CommandResult, Stopped};
+use crate::keys::database;
+use crate::outcome::Published;
 use crate::reply::ReplyWriter;
 use crate::table::find;
 
@@ -28,6 +32,9 @@ const COMPILE_WORK: usize = 2;
 /// A run that does not count may take this much more work to find what it needs, or as much again as
 /// it has taken. It could otherwise loop on a key that seems absent.
 const GUESSING_WORK: usize = 200_000;
+/// The work of a message, which the sender has to deliver.
+const PUBLISH_WORK: usize = 50;
+const PUBLISHED_BYTES_PER_WORK: usize = 8;
 const NOT_ALLOWED: &str = "ERR This Redis command is not allowed from script";
 
 /// Returns the error for a command that scripts cannot call, given its name.
@@ -103,6 +110,7 @@ fn run(call: &mut Call, source: &[u8], args: &[Bytes]) -> CommandResult {
         (&call.context.scripts.engine, call.next_seed(), !call.name.ends_with("_ro"));
     engine.limit_steps((call.data.work_max - call.data.work) as u64);
     let (mut stopped, mut work_max, mut spent) = (None, call.data.work_max, 0);
+    let selected = call.database;
     let mut charge_steps = |call: &mut Call| {
         let before = std::mem::replace(&mut spent, engine.spent());
         call.data.charge((spent - before) as usize)
@@ -123,7 +131,7 @@ fn run(call: &mut Call, source: &[u8], args: &[Bytes]) -> CommandResult {
             }
         })
     });
-    call.context.clock_us += 1;
+    (call.database, call.context.clock_us) = (selected, call.context.clock_us + 1);
     let charged = charge_steps(call);
     let stop = |aborted: Aborted| match stopped {
         None | Some(Stopped::Work) => Stopped::Script(aborted.to_string()),
@@ -144,13 +152,22 @@ fn call_command(call: &mut Call, args: &[Bytes], may_write: bool) -> CommandResu
         return Err(CommandError::new(NOT_ALLOWED));
     }
     for (database, rights) in command.rights(call.database, args) {
-        if database != call.database {
-            return Err(CommandError::new("ERR another database is not allowed from script"));
-        } else if !may_write && rights.without(Rights::READ) != Rights::NONE {
-            return Err(CommandError::new(
-                "NOPERM this script may not write: the user lacks the permission, or it was run \
-                 read-only",
-            ));
+        let granted = granted(call, database)?;
+        let usable = if may_write { granted } else { granted.without(Rights::WRITE) };
+        match rights.without(usable) {
+            Rights::NONE => {}
+            Rights::WRITE => {
+                return Err(CommandError::new(
+                    "NOPERM this script may not write: the user lacks the permission, or it was \
+                     run read-only",
+                ));
+            }
+            _ => {
+                return Err(CommandError::formatted(format!(
+                    "NOPERM this script may not run '{}': the user may not read database {database}",
+                    command.name
+                )));
+            }
         }
     }
     let inner = ReplyWriter::new(Vec::new(), call.context.limits.reply_max_bytes, false);
@@ -160,7 +177,31 @@ fn call_command(call: &mut Call, args: &[Bytes], may_write: bool) -> CommandResu
     result.map(|()| read_reply(&mut encoded).unwrap_or(Reply::Nil))
 }
 
-fn call_without_keys(call: &Call, args: &[Bytes]) -> CommandResult<Reply> {
+fn granted(call: &Call, database: u8) -> CommandResult<Rights> {
+    call.grants[usize::from(database)].ok_or_else(|| {
+        CommandError::formatted(format!(
+            "ERR database {database} is not allowed from script: it is new, has another mode, or is \
+             being restored. try: kvasir bucket set redis-{database} --mode serial"
+        ))
+    })
+}
+
+/// The message goes out once the request has ended.
+pub(crate) fn publish(call: &mut Call, args: &[Bytes]) -> CommandResult {
+    let (channel, payload) = (args[1].clone(), args[2].clone());
+    if channel.len() > KEY_MAX_BYTES {
+        let text = format!("ERR a channel or pattern is limited to {KEY_MAX_BYTES} bytes");
+        return Err(CommandError::formatted(text));
+    }
+    call.check_value(&payload)?;
+    // The messages are kept until the reply is complete.
+    call.data.charge(PUBLISH_WORK + (channel.len() + payload.len()) / PUBLISHED_BYTES_PER_WORK)?;
+    let receivers = call.data.keyspace.receivers(&channel);
+    call.published.push(Published { database: call.database, channel, payload });
+    call.reply.count(receivers as usize)
+}
+
+fn call_without_keys(call: &mut Call, args: &[Bytes]) -> CommandResult<Reply> {
     let text = |number: u64| Reply::Bulk(number.to_string().into());
     let clock_us = call.context.clock_us;
     match (&args[0].to_ascii_lowercase()[..], &args[1..]) {
@@ -169,17 +210,26 @@ fn call_without_keys(call: &Call, args: &[Bytes]) -> CommandResult<Reply> {
         }
         (b"ping", []) => Ok(Reply::Status("PONG".to_string())),
         (b"ping" | b"echo", [text]) => Ok(Reply::Bulk(text.clone())),
+        (b"select", [number]) => {
+            let database = database(number)?;
+            granted(call, database)?;
+            call.database = database;
+            Ok(Reply::Status("OK".to_string()))
+        }
         _ => Err(CommandError::formatted((call.context.scripts.refuse)(&args[0]))),
     }
 }
 
-/// Splits off a reply in RESP2. An array ends early if its command has met an unloaded page.
-fn read_reply(encoded: &mut Bytes) -> Option<Reply> {
+/// Splits off a reply in RESP2, or a score in RESP3. An array ends early if its command has met an
+/// unloaded page.
+pub(crate) fn read_reply(encoded: &mut Bytes) -> Option<Reply> {
     let end = encoded.iter().position(|byte| *byte == b'\r')?;
     let line = encoded.split_to(end + 2);
     let (mark, text) = (line[0], &line[1..end]);
     if mark == b'+' {
         return Some(Reply::Status(String::from_utf8_lossy(text).into()));
+    } else if mark == b',' {
+        return Some(Reply::Bulk(line.slice_ref(text)));
     }
     let number = parse_integer(text)?;
     Some(match (mark, usize::try_from(number)) {

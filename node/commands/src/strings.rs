@@ -91,7 +91,7 @@ fn reply_value(call: &mut Call, entry: Option<&Entry>) -> CommandResult {
 }
 
 /// An absent key counts as an empty string.
-fn value_of(entry: Option<&Entry>) -> &[u8] {
+pub(crate) fn value_of(entry: Option<&Entry>) -> &[u8] {
     entry.map_or(&[], |entry| &entry.value)
 }
 

@@ -10,8 +10,8 @@ use crate::call::Call;
 use crate::data::OPERATION_WORK;
 use crate::error::{CommandError, CommandResult};
 use crate::{
-    combining, counters, hashes, introspection, keys, lists, pops, removal, scripts, sets, sort,
-    sorted_sets, strings, ttl,
+    bit_fields, bitmaps, combining, counters, hashes, introspection, keys, lcs, listings, lists,
+    pops, removal, scripts, sets, sort, sorted_sets, strings, ttl, whole_keys,
 };
 
 #[derive(Debug)]
@@ -59,6 +59,7 @@ const ONE: KeyPositions = keys(1, LastKey::At(1));
 const TWO: KeyPositions = keys(1, LastKey::At(2));
 const SECOND: KeyPositions = keys(2, LastKey::At(2));
 const ALL: KeyPositions = keys(1, LastKey::Before(0));
+const ALL_BUT_FIRST: KeyPositions = keys(2, LastKey::Before(0));
 const ALL_BUT_LAST: KeyPositions = keys(1, LastKey::Before(1));
 const PAIRS: KeyPositions = KeyPositions { step: 2, ..ALL };
 const COUNTED: KeyPositions = keys(2, LastKey::CountedAt(1));
@@ -76,7 +77,9 @@ const LRANGE: &str = "LRANGE in parts";
 const LMOVE: &str = "LRANGE in parts to find the element and LSET to mark it, or a sorted set";
 const SCANS: &str = "copying it in parts, with HSCAN, SSCAN, ZSCAN or LRANGE";
 const SORTED: &str = "ZRANGE on a sorted set";
-const SCRIPT: &str = "a script that does a part, such as one step of HSCAN or LRANGE";
+const SCAN: &str = "SCAN in steps";
+const GETRANGE: &str = "shorter strings, or GETRANGE in parts";
+const SCRIPT: &str = "a script that does a part, such as one step of SCAN, HSCAN or LRANGE";
 
 /// Lower codes are for the parts of a request that clients cannot name.
 pub(crate) const FIRST_CODE: usize = 8;
@@ -91,6 +94,29 @@ pub(crate) static REMOVE_PAGES: Command = Command {
     exact_access: None,
     remedy: FEWER,
     function: removal::remove_pages,
+};
+
+/// Takes a key, and 1 or 0 for whether to read its value.
+pub(crate) static READ_KEY: Command = Command {
+    code: 3,
+    name: "read key",
+    arity: 3,
+    keys: ONE,
+    access: KeyAccess::READ,
+    exact_access: None,
+    remedy: "reading it in parts on the Redis port, with HSCAN, SSCAN, ZSCAN or LRANGE",
+    function: whole_keys::read_key,
+};
+
+pub(crate) static UNLESS_FLUSHED: Command = Command {
+    code: 4,
+    name: "unless flushed",
+    arity: -4,
+    keys: keys(3, LastKey::At(3)),
+    access: KeyAccess::READ_WRITE,
+    exact_access: None,
+    remedy: FEWER,
+    function: pops::unless_flushed,
 };
 
 macro_rules! commands {
@@ -264,6 +290,21 @@ commands! {
 
     143 "blmove" 6 TWO READ_WRITE FEWER pops::blmove;
     144 "brpoplpush" 4 TWO READ_WRITE FEWER pops::brpoplpush;
+
+    145 "publish" 3 NONE WRITE FEWER scripts::publish;
+    146 "scan" -2 NONE READ COUNT listings::scan;
+    147 "keys" 2 NONE READ SCAN listings::keys;
+    148 "dbsize" 1 NONE READ SCAN listings::dbsize;
+    149 "randomkey" 1 NONE READ SCAN listings::randomkey;
+
+    150 "getbit" 3 ONE READ FEWER bitmaps::getbit;
+    151 "setbit" 4 ONE READ_WRITE FEWER bitmaps::setbit;
+    152 "bitcount" -2 ONE READ FEWER bitmaps::bitcount;
+    153 "bitpos" -3 ONE READ FEWER bitmaps::bitpos;
+    154 "bitop" -4 ALL_BUT_FIRST READ_WRITE FEWER bitmaps::bitop;
+    155 "bitfield" -2 ONE READ_WRITE FEWER bit_fields::bitfield;
+    156 "bitfield_ro" -2 ONE READ FEWER bit_fields::bitfield;
+    157 "lcs" -3 TWO READ GETRANGE lcs::lcs;
 }
 
 impl Command {
@@ -285,6 +326,11 @@ impl Command {
 
     pub fn is_script(&self) -> bool {
         self.name.starts_with("eval")
+    }
+
+    /// Whether it names no key. A sender runs such a command itself if it can.
+    pub fn is_keyless(&self) -> bool {
+        matches!(self.keys.last, LastKey::At(0))
     }
 
     /// Returns the rights that a call needs, once for each database. `args` begin with the name.
@@ -393,7 +439,9 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
 pub(crate) fn by_code(code: usize) -> Option<&'static Command> {
     match code.checked_sub(FIRST_CODE) {
         Some(index) => COMMANDS.get(index),
-        None => (code == REMOVE_PAGES.code).then_some(&REMOVE_PAGES),
+        None => {
+            [&REMOVE_PAGES, &READ_KEY, &UNLESS_FLUSHED].into_iter().find(|one| one.code == code)
+        }
     }
 }
 
@@ -430,7 +478,8 @@ mod tests {
             zmpop blmpop bzmpop blpop brpop bzpopmin bzpopmax sunion sinter sdiff sunionstore \
             sinterstore sdiffstore sintercard zunion zinter zdiff zunionstore zinterstore \
             zdiffstore zintercard move sort sort_ro eval eval_ro evalsha evalsha_ro \
-            blmove brpoplpush";
+            blmove brpoplpush publish scan keys dbsize randomkey getbit setbit bitcount bitpos \
+            bitop bitfield bitfield_ro lcs";
         for (code, name) in (8..).zip(released.split(' ')) {
             assert_eq!(by_code(code).unwrap().name, name);
         }

@@ -1,8 +1,12 @@
 //! The parts from which requests and outcomes are encoded.
 
 use bytes::{Buf, Bytes};
+use kvasir_core::ring::DATABASES;
 
 use crate::keyspace::Stamp;
+
+/// The longest encoding of a code, count or length.
+pub(crate) const VARINT_MAX_BYTES: usize = 5;
 
 /// Appends a number as LEB128: seven bits in each byte, the lowest first.
 pub(crate) fn put_varint(out: &mut Vec<u8>, mut number: usize) {
@@ -39,6 +43,10 @@ impl<'a> Reader<'a> {
 
     pub fn u8(&mut self) -> Option<u8> {
         self.rest.try_get_u8().ok()
+    }
+
+    pub fn database(&mut self) -> Option<u8> {
+        self.u8().filter(|database| usize::from(*database) < DATABASES.len())
     }
 
     pub fn u32(&mut self) -> Option<u32> {

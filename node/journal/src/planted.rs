@@ -52,6 +52,12 @@ pub enum Bug {
     NoHolding,
     /// Scripts load only what their own last run has lacked.
     NoRehearsal,
+    /// A report ends the receipts of the requests that are parked.
+    ForgetParked,
+    /// A withdrawn request is answered without a look at the receipts.
+    WithdrawBlindly,
+    /// A listing is not corrected by the changes since it began.
+    StaleListing,
 }
 
 thread_local! {

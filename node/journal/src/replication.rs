@@ -93,6 +93,11 @@ impl Replication {
         self.committed
     }
 
+    /// Returns how many acceptors have synced a batch of this ballot, and how many there are.
+    pub fn copies(&self, batch: u64) -> (usize, usize) {
+        (self.followers.iter().filter(|one| one.durable >= batch).count(), self.followers.len())
+    }
+
     /// Adds a batch, after which the journal needs those from number `first` on.
     pub fn propose(&mut self, first: u64, version: Version, time_ms: u64, body: &[u8]) {
         let Position { ballot: previous, number } = self.journal.position();

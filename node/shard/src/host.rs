@@ -6,6 +6,7 @@ use kvasir_core::id::NodeId;
 use kvasir_core::version::Version;
 use kvasir_journal::Write;
 
+use crate::lookup::Lookup;
 use crate::message::{Message, Refusal};
 
 /// Takes the place of a page's database, which is the second byte of its name.
@@ -52,6 +53,15 @@ pub trait Host {
     fn name_seed(&self) -> u64;
 
     fn scripts(&self) -> &Scripts;
+
+    /// Returns the cursor from which a listing has this key.
+    fn cursor(&self, key: &Key) -> u64;
+
+    /// Returns the result of [`crate::Query::Receivers`], if the node knows a recent one.
+    fn receivers(&self, channel: &Bytes) -> Option<u64>;
+
+    /// Returns false if the connection to another node has closed.
+    fn is_connected(&self, node: NodeId) -> bool;
 
     /// Fails if the key's owners would not store a change. A value needs `room_bytes` on their
     /// disks and on the journal's, while a tombstone needs none.
@@ -152,6 +162,7 @@ pub struct Output<T> {
     pub writes: Vec<Write>,
     pub loads: Vec<Load>,
     pub stores: Vec<Store>,
+    pub lookups: Vec<Lookup>,
     pub answers: Vec<(T, RequestResult)>,
     /// For [`kvasir_commands::RequestBuilder::remove_pages`]. These are hints, and may be lost.
     pub dead_roots: Vec<Bytes>,
@@ -163,7 +174,8 @@ pub struct Output<T> {
 
 impl<T> Default for Output<T> {
     fn default() -> Self {
-        let (messages, writes, loads, stores, answers, dead_roots, suspicion) = Default::default();
-        Self { messages, writes, loads, stores, answers, dead_roots, suspicion, is_busy: false }
+        let (messages, writes, loads, stores, lookups, answers, dead_roots, suspicion, is_busy) =
+            Default::default();
+        Self { messages, writes, loads, stores, lookups, answers, dead_roots, suspicion, is_busy }
     }
 }

@@ -3,6 +3,8 @@
 //! - [`admission`] takes a request until it may run, and [`running`] from there to its reply, with
 //!   a [`draft`] of the [`cache`].
 //! - [`waiting`] holds those that lack a key or room, and [`senders`] their receipts and replies.
+//! - [`blocked`] holds those that wait for an element, and [`progress`] those that wait for the disks.
+//! - [`lookups`] gets listings and counts of subscribers for scripts.
 //! - [`rehearsal`] finds what requests need beyond their declared keys, and [`loads`] asks for it.
 //! - [`large_replies`] and [`load_window`] limit the memory of replies and records on their way.
 //! - [`storing`] has the owners store committed changes, and [`trimming`] then shortens the journal.
@@ -12,12 +14,15 @@
 //! cache until it is the latter.
 
 mod admission;
+mod blocked;
 mod cache;
 mod draft;
 mod inheritance;
 mod large_replies;
 mod load_window;
 mod loads;
+mod lookups;
+mod progress;
 mod rehearsal;
 mod running;
 mod senders;
@@ -34,11 +39,13 @@ use kvasir_journal::{Ack, Journal, Outbox, Replication};
 use serde::{Deserialize, Serialize};
 
 use crate::host::{Change, Host, Key, Limits, Output, Store, Ticket};
-use admission::Settling;
+use blocked::Blocked;
 use cache::Cache;
 use inheritance::Inherited;
 use large_replies::LargeReplies;
 use loads::Loads;
+use lookups::Lookups;
+use progress::{Counting, Settling};
 use rehearsal::Rehearsals;
 use senders::Senders;
 use storing::Storing;
@@ -67,6 +74,7 @@ pub struct LeaderStats {
     pub cached_keys: usize,
     pub cached_bytes: usize,
     pub waiting_requests: usize,
+    pub blocked_requests: usize,
     /// The runs under this ballot that have met something unloaded, and the rehearsals among them.
     pub incomplete_runs: u64,
     pub rehearsed_runs: u64,
@@ -105,8 +113,11 @@ pub(crate) struct Leader {
     senders: Senders,
     large_replies: LargeReplies,
     waiting: Waiting,
+    blocked: Blocked,
+    lookups: Lookups,
     storing: Storing,
     settling: Vec<Settling>,
+    counting: Vec<Counting>,
     /// The last round that a majority has confirmed, and when that was noticed.
     confirmed: (u64, u64),
 }
@@ -146,8 +157,11 @@ impl Leader {
             senders: Senders::default(),
             large_replies: LargeReplies::default(),
             waiting: Waiting::default(),
+            blocked: Blocked::default(),
+            lookups: Lookups::default(),
             storing: Storing::default(),
             settling: Vec::new(),
+            counting: Vec::new(),
             confirmed: (0, host.now_ms()),
             replication,
         };
@@ -193,6 +207,7 @@ impl Leader {
             cached_keys: self.cache.len(),
             cached_bytes: self.cache.bytes(),
             waiting_requests: self.waiting.len(),
+            blocked_requests: self.blocked.len(),
             incomplete_runs: self.rehearsals.incomplete_runs + self.rehearsals.rehearsed_runs,
             rehearsed_runs: self.rehearsals.rehearsed_runs,
             loads: self.loads.begun,
@@ -257,6 +272,8 @@ impl Leader {
 
     pub fn tick(&mut self, host: &impl Host, stores: &mut Vec<Store>) {
         self.refuse_overdue(host);
+        self.forget_absent_senders(host.now_ms());
+        self.lookups.forget_ended(&self.waiting);
         self.large_replies.remove_lost(host.now_ms());
         self.carry_forward(host);
         self.storing.check_generation(host.generation(), &mut self.replication);
@@ -281,6 +298,8 @@ impl Leader {
         self.pins.advance();
         self.run_waiting(host);
         self.answer_settled(host);
+        self.answer_counted(host);
+        out.lookups.append(&mut self.lookups.planned);
         self.cache.evict(self.limits.cache_bytes, |key| self.waiting.wants(key));
         let is_needed = |key: &Key| self.waiting.wants(key) || self.inherited.contains(key);
         self.loads.take(host, is_needed, &mut out.loads);

@@ -11,6 +11,7 @@
 mod host;
 mod leader;
 mod liveness;
+mod lookup;
 mod member;
 mod message;
 mod sender;
@@ -21,5 +22,6 @@ pub use host::{
 };
 pub use leader::{Backlog, LeaderStats};
 pub use liveness::{HEARTBEAT_MS, TICK_MS};
+pub use lookup::{Found, ListedKey, Lookup, Query};
 pub use member::{JournalRouting, Member, Status};
-pub use message::{Message, Refusal, SETTLE};
+pub use message::{Message, Refusal, SETTLE, await_copies};

@@ -9,6 +9,7 @@ use kvasir_journal::{Acceptor, Acceptors, Candidate, Journal, Outbox, Standing};
 use crate::host::{Change, Host, Limits, Load, Output, Suspicion, Ticket};
 use crate::leader::{Leader, LeaderStats, Retained};
 use crate::liveness::{Followed, Liveness};
+use crate::lookup::{Found, Lookup};
 use crate::message::{Message, Relayed, transfer_ms};
 use crate::sender::{SendContext, Sender};
 
@@ -133,9 +134,21 @@ impl<T> Member<T> {
         self.acceptor.synced(count, &mut self.journal_out);
     }
 
-    /// Takes a client's request, which is a [`kvasir_commands::Request`].
-    pub fn submit(&mut self, client: T, request: Bytes, may_write: bool, arrived_ms: u64) {
-        self.sender.submit(client, request, may_write, arrived_ms);
+    /// Takes a client's request, which is a [`kvasir_commands::Request`]. Returns its number.
+    pub fn submit(&mut self, client: T, request: Bytes, may_write: bool, arrived_ms: u64) -> u64 {
+        self.sender.submit(client, request, may_write, arrived_ms)
+    }
+
+    /// Ends the wait of a blocking request. It is answered as for a timeout, unless it is served first.
+    pub fn withdraw(&mut self, number: u64, now_ms: u64) {
+        self.sender.withdraw(number, now_ms);
+    }
+
+    /// Takes the result of a lookup.
+    pub fn found(&mut self, lookup: Lookup, found: Result<Found, String>, host: &impl Host) {
+        if let Role::Leader(leader) = &mut self.role {
+            leader.found(lookup, found, host);
+        }
     }
 
     /// Takes the result of a load: the key's record, which is empty if there is none.

@@ -10,8 +10,20 @@ use serde::{Deserialize, Serialize};
 
 /// The request that is answered once the owners have all earlier changes.
 pub const SETTLE: Bytes = Bytes::new();
+/// The copy of a blocking request that ends its wait, and does not run.
+pub(crate) const WITHDRAW: Bytes = Bytes::from_static(&[0]);
+/// Begins the request of [`await_copies`]. Those of clients begin with their protocol, 2 or 3.
+pub(crate) const AWAIT_COPIES: u8 = 1;
+/// A sender that has parked requests reports at least this often.
+pub(crate) const REPORT_MS: u64 = 100;
 /// A sender reports the arrival of a reply from this size.
 pub(crate) const LARGE_REPLY_BYTES: usize = 128 << 10;
+
+/// Returns the request that waits until `count` acceptors have synced all committed batches, or for
+/// `wait_ms`. Its reply is one byte with their number.
+pub fn await_copies(count: u8, wait_ms: u16) -> Bytes {
+    [[AWAIT_COPIES, count], wait_ms.to_le_bytes()].concat().into()
+}
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Message {
@@ -65,6 +77,22 @@ pub struct Run {
     pub received: Vec<u64>,
     /// Each request with its number.
     pub requests: Vec<(u64, Bytes)>,
+    pub report: Option<Report>,
+}
+
+/// Lets the leader forget later requests while earlier ones are blocked. It answers with a [`Done`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// The sender has finished all requests with a lower number, except for the parked ones.
+    pub floor: u64,
+    /// The requests that it takes to be blocked at the leader, in ascending order.
+    pub parked: Vec<u64>,
+}
+
+impl Report {
+    pub(crate) fn has_ended(&self, number: u64) -> bool {
+        number < self.floor && self.parked.binary_search(&number).is_err()
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -72,6 +100,8 @@ pub struct Done {
     pub ballot: Ballot,
     pub sender: SenderId,
     pub replies: Vec<Reply>,
+    /// The parked requests of a [`Report`] that are not blocked, and have to be repeated.
+    pub unknown: Vec<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,8 +118,9 @@ pub struct Reply {
 pub enum Verdict {
     /// The request's changes are committed. The reply is empty if it was not kept.
     Wrote(Bytes),
-    /// This copy changed nothing. If it `needs_vote`, the sender must still confirm the ballot.
-    Read { reply: Bytes, needs_vote: bool },
+    /// This copy changed nothing. If it `needs_vote`, the sender must still confirm the ballot. If it
+    /// `blocks`, a further verdict may follow, and the reply is that for a timeout.
+    Read { reply: Bytes, needs_vote: bool, blocks: bool },
     /// This copy and all earlier ones had no effect.
     Refused(Refusal),
 }
@@ -119,6 +150,16 @@ pub enum Refusal {
     /// The sender has to repeat the request with the sources of its scripts.
     #[error("the leader does not know a script")]
     UnknownScript,
+    #[error("too many clients are blocked")]
+    TooManyBlocked,
+    #[error("the request has stopped waiting")]
+    Withdrawn,
+}
+
+impl Verdict {
+    pub(crate) fn read(reply: Bytes) -> Self {
+        Self::Read { reply, needs_vote: false, blocks: false }
+    }
 }
 
 /// Returns how long a slow link takes for these bytes. They are not sent again before that.
@@ -135,7 +176,9 @@ impl Message {
             Self::Journal(Append(append)) => append.batches.len(),
             Self::Journal(Promise { journal, .. }) => journal.len(),
             Self::Run(run) | Self::Relay { message: Relayed::Run(run), .. } => {
-                run.requests.iter().map(|(_, request)| request.len()).sum()
+                let parked =
+                    run.report.as_ref().map_or(0, |report| size_of_val(&report.parked[..]));
+                parked + run.requests.iter().map(|(_, request)| request.len()).sum::<usize>()
             }
             Self::Done(done) | Self::Relay { message: Relayed::Done(done), .. } => {
                 done.replies.iter().map(Reply::bytes).sum()

@@ -3,6 +3,9 @@
 //! A copy is addressed to one ballot, and the sender never returns to a lower one. Receipts make a
 //! write take effect once. A reply that shows no effect counts only for a request's latest copy,
 //! since that may still have one.
+//!
+//! A request that has blocked at the leader is *parked*: it is neither repeated nor given up while
+//! the leader answers the sender's reports. It ends with a later verdict, or by being withdrawn.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -15,7 +18,8 @@ use kvasir_journal::{Acceptor, Acceptors};
 
 use crate::host::{Failure, Output, RequestResult, Waited};
 use crate::message::{
-    Done, LARGE_REPLY_BYTES, Message, Refusal, Relayed, Run, Verdict, chunks, transfer_ms,
+    Done, LARGE_REPLY_BYTES, Message, REPORT_MS, Refusal, Relayed, Reply, Report, Run, Verdict,
+    WITHDRAW, chunks, transfer_ms,
 };
 
 /// Clients repeat a request after five seconds of silence, so the sender gives up well before.
@@ -30,6 +34,10 @@ const ASK_MS: u64 = 60;
 /// acceptor for a while.
 const RELAY_AFTER_MS: u64 = 2 * RESEND_MS;
 const RELAY_MS: u64 = 10_000;
+/// Parked requests are repeated once the leader has answered nothing for this long.
+const PARKED_SILENCE_MS: u64 = 2 * RESEND_MS;
+/// A report of a new floor waits a millisecond for this many parked requests.
+const REPORTED_PER_MS: u64 = 100;
 
 struct Pending<T> {
     client: T,
@@ -42,6 +50,9 @@ struct Pending<T> {
     /// The latest copy, or 0 if none was sent.
     copy: u64,
     sent_ms: u64,
+    /// Present once it has blocked. It shows that the request has found nothing at some time.
+    timeout_reply: Option<Bytes>,
+    is_withdrawn: bool,
 }
 
 pub(crate) struct Sender<T> {
@@ -50,6 +61,7 @@ pub(crate) struct Sender<T> {
     /// An acceptor that passes messages on to the leader, and until when.
     relay: Option<(NodeId, u64)>,
     pending: BTreeMap<u64, Pending<T>>,
+    parked: BTreeMap<u64, Pending<T>>,
     unsent: VecDeque<u64>,
     /// The large replies that have arrived since the last tick.
     received: Vec<u64>,
@@ -60,17 +72,22 @@ pub(crate) struct Sender<T> {
     /// Since when requests have been pending without any reply.
     unanswered_ms: u64,
     asked_ms: Option<u64>,
+    /// When the leader last sent a reply.
+    heard_ms: u64,
+    /// The floor of the last report, and when that was sent.
+    reported: (u64, u64),
 }
 
 impl<T> Sender<T> {
     pub fn new(id: SenderId) -> Self {
-        let (leader, relay, pending, unsent, received, asked_ms) = Default::default();
-        let [last_number, last_copy, sent_floor, unanswered_ms] = [0; 4];
+        let (leader, relay, pending, parked, unsent, received, asked_ms) = Default::default();
+        let [last_number, last_copy, sent_floor, unanswered_ms, heard_ms] = [0; 5];
         Self {
             id,
             leader,
             relay,
             pending,
+            parked,
             unsent,
             received,
             last_number,
@@ -78,6 +95,8 @@ impl<T> Sender<T> {
             sent_floor,
             unanswered_ms,
             asked_ms,
+            heard_ms,
+            reported: (0, 0),
         }
     }
 
@@ -85,7 +104,8 @@ impl<T> Sender<T> {
         self.leader
     }
 
-    pub fn submit(&mut self, client: T, request: Bytes, may_write: bool, arrived_ms: u64) {
+    /// Returns the request's number.
+    pub fn submit(&mut self, client: T, request: Bytes, may_write: bool, arrived_ms: u64) -> u64 {
         if self.pending.is_empty() {
             self.unanswered_ms = arrived_ms;
         }
@@ -100,7 +120,43 @@ impl<T> Sender<T> {
             may_restart,
             copy,
             sent_ms,
+            timeout_reply: None,
+            is_withdrawn: false,
         });
+        self.last_number
+    }
+
+    /// Ends the wait of a blocking request, as soon as it has blocked.
+    pub fn withdraw(&mut self, number: u64, now_ms: u64) {
+        self.unpark(number, now_ms);
+        let Some(one) = self.pending.get_mut(&number) else { return };
+        one.is_withdrawn = true;
+        if one.timeout_reply.is_some() && one.request != WITHDRAW {
+            one.request = WITHDRAW;
+            self.unsent.push_back(number);
+        }
+    }
+
+    /// Returns whether the request was parked.
+    fn unpark(&mut self, number: u64, now_ms: u64) -> bool {
+        let Some(one) = self.parked.remove(&number) else { return false };
+        if self.pending.is_empty() {
+            self.unanswered_ms = now_ms;
+        }
+        self.pending.insert(number, Pending { give_up_ms: now_ms + GIVE_UP_MS, ..one });
+        true
+    }
+
+    fn repeat_parked(&mut self, numbers: Vec<u64>, now_ms: u64) {
+        for number in numbers {
+            if self.unpark(number, now_ms) {
+                self.unsent.push_back(number);
+            }
+        }
+    }
+
+    fn repeat_all_parked(&mut self, now_ms: u64) {
+        self.repeat_parked(self.parked.keys().copied().collect(), now_ms);
     }
 
     fn add(&mut self, pending: Pending<T>) {
@@ -115,6 +171,7 @@ impl<T> Sender<T> {
         if known < Some(ballot) {
             (self.leader, self.relay, self.sent_floor) = (Some((node, ballot)), None, 0);
             self.unanswered_ms = now_ms;
+            self.repeat_all_parked(now_ms);
         } else if known == Some(ballot)
             && ![node, self.id.node].contains(&witness)
             && !self.pending.is_empty()
@@ -142,6 +199,7 @@ impl<T> Sender<T> {
     pub fn renew(&mut self, sender: SenderId, life: u64, out: &mut Output<T>) {
         if sender == self.id {
             self.id.life = life + 1;
+            self.pending.append(&mut self.parked);
             let sent = self.pending.extract_if(.., |_, one| one.copy > 0 && one.may_write);
             out.answers.extend(sent.map(|(_, one)| one.answer(Err(Failure::Unknown), 0)));
             self.unsent = self.pending.keys().copied().collect();
@@ -152,34 +210,48 @@ impl<T> Sender<T> {
         if done.sender != self.id {
             return;
         }
-        self.unanswered_ms = now_ms;
+        (self.unanswered_ms, self.heard_ms) = (now_ms, now_ms);
         let votes = votes_for(acceptor, done.ballot);
-        for reply in done.replies {
-            self.received.extend((reply.bytes() >= LARGE_REPLY_BYTES).then_some(reply.number));
-            let Some(pending) = self.pending.get(&reply.number) else { continue };
-            let is_final = reply.copy == pending.copy || !pending.may_write;
-            let result = match reply.verdict {
-                Verdict::Wrote(kept) if kept.is_empty() => Err(Failure::ReplyLost),
-                Verdict::Wrote(kept) => Ok(kept),
-                _ if !is_final => continue,
-                Verdict::Read { needs_vote: true, .. } if !votes => {
-                    self.unsent.push_back(reply.number);
-                    continue;
-                }
-                Verdict::Read { reply, .. } => Ok(reply),
-                Verdict::Refused(refusal) => Err(Failure::Refused(refusal)),
-            };
-            let one = self.pending.remove(&reply.number).expect("it is pending");
-            match result {
-                // A read has a receipt if it has deleted an expired key.
-                Err(
-                    Failure::ReplyLost | Failure::Refused(Refusal::Overloaded | Refusal::SlowLoads),
-                ) if one.may_restart => {
-                    let give_up_ms = GIVE_UP_MS + now_ms.min(one.arrived_ms + EXTRA_MAX_MS);
-                    self.add(Pending { give_up_ms, may_restart: false, copy: 0, ..one });
-                }
-                result => out.answers.push(one.answer(result, reply.load_ms)),
+        done.replies.into_iter().for_each(|reply| self.take_reply(reply, votes, now_ms, out));
+        self.repeat_parked(done.unknown, now_ms);
+    }
+
+    fn take_reply(&mut self, reply: Reply, votes: bool, now_ms: u64, out: &mut Output<T>) {
+        self.received.extend((reply.bytes() >= LARGE_REPLY_BYTES).then_some(reply.number));
+        let Reply { number, copy, verdict, load_ms } = reply;
+        self.unpark(number, now_ms);
+        let Some(pending) = self.pending.get_mut(&number) else { return };
+        let is_final = copy == pending.copy || !pending.may_write;
+        let result = match verdict {
+            Verdict::Wrote(kept) if kept.is_empty() => Err(Failure::ReplyLost),
+            Verdict::Wrote(kept) => Ok(kept),
+            _ if !is_final => return,
+            Verdict::Read { needs_vote: true, .. } if !votes => {
+                return self.unsent.push_back(number);
             }
+            Verdict::Read { reply, blocks: true, .. } => {
+                pending.timeout_reply = Some(reply);
+                return match pending.is_withdrawn {
+                    true => self.withdraw(number, now_ms),
+                    false => self.parked.extend(self.pending.remove_entry(&number)),
+                };
+            }
+            Verdict::Read { reply, .. } => Ok(reply),
+            Verdict::Refused(Refusal::Withdrawn) => {
+                pending.timeout_reply.take().ok_or(Failure::Refused(Refusal::Withdrawn))
+            }
+            Verdict::Refused(refusal) => Err(Failure::Refused(refusal)),
+        };
+        let one = self.pending.remove(&number).expect("it is pending");
+        match result {
+            // A read has a receipt if it has deleted an expired key.
+            Err(
+                Failure::ReplyLost | Failure::Refused(Refusal::Overloaded | Refusal::SlowLoads),
+            ) if one.may_restart => {
+                let give_up_ms = GIVE_UP_MS + now_ms.min(one.arrived_ms + EXTRA_MAX_MS);
+                self.add(Pending { give_up_ms, may_restart: false, copy: 0, ..one });
+            }
+            result => out.answers.push(one.answer(result, load_ms)),
         }
     }
 
@@ -194,6 +266,9 @@ impl<T> Sender<T> {
         }
         self.relay.take_if(|(_, until_ms)| now_ms >= *until_ms);
         self.unsent.extend(self.overdue(now_ms));
+        if now_ms >= self.heard_ms + PARKED_SILENCE_MS {
+            self.repeat_all_parked(now_ms);
+        }
         if !self.pending.is_empty() && now_ms >= self.unanswered_ms + ASK_MS {
             self.ask(acceptors, now_ms, out);
         }
@@ -224,10 +299,12 @@ impl<T> Sender<T> {
             return;
         };
         let floor = self.pending.keys().next().map_or(self.last_number + 1, |first| *first);
+        let mut report = is_tick.then(|| self.report(floor, now_ms)).flatten();
+        let floor = self.parked.keys().next().map_or(floor, |first| floor.min(*first));
         // Until the tick, the clients have had time to take their replies.
         let mut received = if is_tick { std::mem::take(&mut self.received) } else { Vec::new() };
         let has_news = !received.is_empty() || (is_tick && floor > self.sent_floor.max(1));
-        if self.unsent.is_empty() && !has_news {
+        if self.unsent.is_empty() && !has_news && report.is_none() {
             return;
         }
         let sent_before = self.last_copy;
@@ -244,7 +321,16 @@ impl<T> Sender<T> {
             let requests = numbers.into_iter().filter_map(copy).collect();
             let (sender, votes) = (self.id, votes_for(acceptor, ballot));
             let (copy, received) = (self.last_copy, std::mem::take(&mut received));
-            let run = Run { ballot, sender, copy, floor, votes, received, requests };
+            let run = Run {
+                ballot,
+                sender,
+                copy,
+                floor,
+                votes,
+                received,
+                requests,
+                report: report.take(),
+            };
             out.messages.push(match self.relay {
                 None => (leader, Message::Run(run)),
                 Some((relay, _)) => {
@@ -254,6 +340,17 @@ impl<T> Sender<T> {
             });
         }
         self.sent_floor = floor;
+    }
+
+    /// Returns a report, if one is due.
+    fn report(&mut self, floor: u64, now_ms: u64) -> Option<Report> {
+        let ((last_floor, last_ms), count) = (self.reported, self.parked.len() as u64);
+        let pause_ms = if floor == last_floor { REPORT_MS } else { count / REPORTED_PER_MS };
+        if count == 0 || now_ms < last_ms + pause_ms.min(REPORT_MS) {
+            return None;
+        }
+        self.reported = (floor, now_ms);
+        Some(Report { floor, parked: self.parked.keys().copied().collect() })
     }
 }
 

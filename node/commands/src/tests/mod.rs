@@ -1,5 +1,6 @@
 //! An in-memory keyspace, and helpers that run commands written as text.
 
+mod blocking;
 mod collections;
 mod properties;
 mod scripts;
@@ -10,8 +11,8 @@ use bytes::Bytes;
 use kvasir_pages::{PageChange, Splice, Version};
 
 use crate::{
-    Context, Entry, Keyspace, Limits, Missing, Outcome, Replies, Reply, Request, RequestBuilder,
-    Scripts, Stamp, Stopped, find, is_valid_key,
+    Context, Entry, Keyspace, Limits, Listed, Missing, Outcome, Replies, Reply, Request,
+    RequestBuilder, Scripts, Stamp, Stopped, find, is_valid_key,
 };
 
 pub const LIMITS: Limits = Limits {
@@ -45,6 +46,7 @@ pub struct MemoryKeyspace {
     /// What the last request has taken: the work of its last run, and the records of each round.
     pub work: usize,
     pub loads: Vec<usize>,
+    pub awaited: Option<Vec<crate::Awaited>>,
     version: Version,
     trees: u32,
 }
@@ -88,6 +90,25 @@ impl Keyspace for MemoryKeyspace {
         let changes = self.puts.iter().filter(|put| **put == location).count();
         self.reads.push(location);
         [u64::MAX, database.into(), changes as u64]
+    }
+
+    fn written_ms(&mut self, database: u8, key: &Bytes) -> Option<u64> {
+        self.puts.contains(&location(database, key)).then_some(self.now_ms)
+    }
+
+    /// A key's cursor is its first byte.
+    fn list(&mut self, database: u8, _: &Bytes, cursor: u64, _: usize) -> Listed {
+        let keys = self.entries.iter().filter(|((of, _), _)| *of == database);
+        let mut keys = keys.map(|((_, key), entry)| (u64::from(key[0]), (key.clone(), entry.kind)));
+        let Some((first, key)) = keys.find(|(at, _)| *at >= cursor) else {
+            return Listed::default();
+        };
+        let rest = keys.take_while(|(at, _)| *at == first).map(|(_, key)| key);
+        Listed { keys: [key].into_iter().chain(rest).collect(), next: Some(first + 1) }
+    }
+
+    fn receivers(&mut self, channel: &Bytes) -> u64 {
+        channel.len() as u64
     }
 
     fn page(&mut self, name: Bytes, version: Option<Version>) -> Result<Bytes, Missing> {
@@ -147,6 +168,7 @@ pub fn add(builder: &mut RequestBuilder, database: u8, line: &str) {
 /// Builds a RESP2 request in database 0, from commands that are separated by `; `.
 pub fn request(lines: &str) -> Request {
     let mut builder = RequestBuilder::new(false);
+    builder.grant(0, true, true);
     lines.split("; ").for_each(|line| add(&mut builder, 0, line));
     Request::decode(builder.finish()).unwrap()
 }
@@ -181,7 +203,7 @@ impl MemoryKeyspace {
             });
             let missing = std::mem::take(&mut self.missing);
             if missing.is_empty() {
-                self.work = report.work;
+                (self.work, self.awaited) = (report.work, report.awaited);
                 return report.outcome;
             }
             *self = before.unwrap();

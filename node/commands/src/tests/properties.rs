@@ -26,7 +26,8 @@ fn call() -> impl Strategy<Value = RandomCall> {
     let keys = vec(select(words(KEYS)), 2);
     let values = vec(select(words(VALUES)), 3);
     let parts = (select(words(SUBCOMMANDS)), keys, values, vec(options, 0..3));
-    let commands = select(Vec::from_iter(COMMANDS.iter().filter(|command| !command.is_script())));
+    let commands = COMMANDS.iter().filter(|command| !command.is_script() && !command.is_keyless());
+    let commands = select(Vec::from_iter(commands));
     (0..9_u8, commands, parts, 0..16_usize).prop_map(|(database, command, parts, noise)| {
         let ((subcommand, mut keys, values, options), name) = (parts, command.name);
         let kind = name.trim_start_matches(['b', 'r']).replace("pop", "l").replace("push", "l");
@@ -36,6 +37,8 @@ fn call() -> impl Strategy<Value = RandomCall> {
         }
         let shape = match name {
             "object" | "memory" => "S K",
+            "bitop" => "xor K K",
+            "bitfield" => "K incrby u5 #3 9",
             "blmpop" | "bzmpop" => "0 2 K K",
             "zunionstore" | "zinterstore" | "zdiffstore" => "none 2 K K",
             "zunion" | "zinter" | "zdiff" | "lmpop" | "zmpop" | "sintercard" | "zintercard" => {

@@ -2,8 +2,8 @@
 
 use kvasir_script::sha1_hex;
 
-use super::{LIMITS, MemoryKeyspace, request, text};
-use crate::{Limits, Stopped};
+use super::{LIMITS, MemoryKeyspace, add, request, text};
+use crate::{Limits, Request, RequestBuilder, Stopped};
 
 #[test]
 fn script_uses_undeclared_keys_and_keeps_its_writes_after_an_error() {
@@ -17,18 +17,72 @@ fn script_uses_undeclared_keys_and_keeps_its_writes_after_an_error() {
 }
 
 #[test]
-fn script_stays_within_its_database_and_its_rights() {
+fn script_stays_within_its_databases_and_its_rights() {
     let call = |name: &str, args: &str| format!("{name} return~redis.pcall(unpack(ARGV)) 0 {args}");
-    let other = "-ERR another database is not allowed from script";
+    let other = "-ERR database 1 is not allowed from script: it is new, has another mode, or is \
+                 being restored. try: kvasir bucket set redis-1 --mode serial";
     let read_only = "-NOPERM this script may not write: the user lacks the permission, or it was \
                      run read-only";
     MemoryKeyspace::new().expect(&[("set k v", "+OK")]).expect_unchanged(&[
         (&call("eval", "move k 1"), other),
         (&call("eval", "copy k k db 1"), other),
         (&call("eval", "eval return 0"), "-ERR This Redis command is not allowed from script"),
+        (&call("eval", "select 1"), other),
         (&call("eval_ro", "del k"), read_only),
+        (&call("eval_ro", "publish c m"), read_only),
         (&call("eval_ro", "sort none store k"), read_only),
         (&call("eval_ro", "get k"), "$1 v"),
+    ]);
+}
+
+#[test]
+fn each_call_needs_the_rights_of_its_own_databases() {
+    let mut keyspace = MemoryKeyspace::new();
+    let mut run = |database: u8, command: &str| {
+        let mut builder = RequestBuilder::new(false);
+        for (database, may_read, may_write) in [(0, true, true), (1, true, false), (2, false, true)]
+        {
+            builder.grant(database, may_read, may_write);
+        }
+        let script = format!("redis.call('select',{database})~return~redis.pcall(unpack(ARGV))");
+        add(&mut builder, 0, &format!("eval {script} 0 {command}"));
+        add(&mut builder, 0, "exists k");
+        text(keyspace.replies(&Request::decode(builder.finish()).unwrap()))
+    };
+    assert_eq!(
+        [run(2, "set k v"), run(1, "get k"), run(0, "set k v")],
+        ["+OK :0", "$-1 :0", "+OK :1"]
+    );
+    for (database, command) in [
+        (2, "get k"),
+        (2, "incr k"),
+        (2, "keys *"),
+        (1, "del k"),
+        (1, "publish c m"),
+        (0, "move k 1"),
+    ] {
+        assert!(run(database, command).starts_with("-NOPERM"), "{command}");
+    }
+}
+
+#[test]
+fn messages_follow_the_replies_also_after_an_error() {
+    let lines = "eval return~redis.call('publish','abc','1') 0; \
+                 eval redis.call('publish','d','2')error() 0; get k";
+    let mut replies = MemoryKeyspace::new().replies(&request(lines));
+    let published = std::mem::take(&mut replies.published);
+    assert!(published.iter().map(|one| &one.payload).eq(["1", "2"]) && published[1].channel == "d");
+    let text = text(replies);
+    assert!(text.starts_with(":3 -ERR") && text.ends_with(" $-1"), "{text}");
+}
+
+#[test]
+fn listings_go_through_all_steps_and_filter_their_keys() {
+    MemoryKeyspace::new().expect(&[
+        ("randomkey; mset a1 v b1 v b2 v; sadd c1 m; dbsize", "$-1 +OK :1 :4"),
+        ("keys ?1; randomkey", "*3 $2 a1 $2 b1 $2 c1 $2 a1"),
+        ("scan 98 match ?2; scan 99 type string", "*2 $2 99 *1 $2 b2 *2 $3 100 *0"),
+        ("scan 100; scan 9007199254740992", "*2 $1 0 *0 -ERR invalid cursor"),
     ]);
 }
 

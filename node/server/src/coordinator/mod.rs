@@ -202,6 +202,10 @@ impl Coordinator for Worker {
         Box::pin(survey::scripts(self, request, deadline))
     }
 
+    fn order_clients(&self, order: Bytes) -> LocalBoxFuture<'_, Vec<Bytes>> {
+        Box::pin(survey::clients(self, order))
+    }
+
     fn subtree_state(
         &self,
         subtree: Subtree,

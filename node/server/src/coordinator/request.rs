@@ -23,6 +23,7 @@ use kvasir_core::redis::{KeyCommand, OpResult, Script};
 pub use kvasir_core::ring::Durability;
 use kvasir_core::usage::{ClusterUsage, UsageQuery};
 use kvasir_core::version::{Shape, SiblingSet, Ttl, View, shape};
+use kvasir_shard::Failure;
 use tokio::time::Instant;
 
 use crate::peer::ScriptRequest;
@@ -493,6 +494,13 @@ pub trait Interpreter {
     ) -> Result<Bytes, Bytes>;
 }
 
+/// Reaches the leader of the databases in mode `serial`.
+pub trait Leader {
+    /// Runs a [`kvasir_commands::Request`], and returns its outcome.
+    fn run(&self, request: Bytes, may_write: bool) -> LocalBoxFuture<'_, Result<Bytes, Failure>>;
+    fn node(&self) -> Option<NodeId>;
+}
+
 /// The interface through which the protocols run client requests. Every future ends by its
 /// request's deadline. Dropping one (the client disconnected) leaves a write's outcome unknown, but
 /// never half merged.
@@ -571,6 +579,10 @@ pub trait Coordinator {
         request: ScriptRequest,
         deadline: Instant,
     ) -> LocalBoxFuture<'_, Option<Bytes>>;
+    /// Sends an order for Redis connections to the other live members, and returns their replies.
+    fn order_clients(&self, _order: Bytes) -> LocalBoxFuture<'_, Vec<Bytes>> {
+        Box::pin(async { Vec::new() })
+    }
     /// Returns the state of a hash range, or `None` if too few owners agree on it in time.
     fn subtree_state(
         &self,

@@ -1,11 +1,12 @@
 //! Chooses the coordinator. A read is coordinated where it arrives. A write needs an owner, because
-//! its dot continues the counter in that owner's record.
+//! its dot continues the counter in that owner's record. The mode `serial` goes through its [`leader`].
 
 mod delegate;
 pub mod flat_result;
 pub(super) mod forward;
 pub(super) mod head;
 pub(super) mod keys;
+pub(super) mod leader;
 mod query;
 pub(super) mod retried_put;
 pub mod wire;
@@ -37,7 +38,9 @@ pub(super) async fn get(worker: &Worker, get: GetRequest) -> Result<GetOutcome, 
 
 async fn plan_get(worker: &Worker, get: &GetRequest) -> Result<GetOutcome, RequestError> {
     let plan = Rc::new(worker.plan(&get.bucket, &get.key)?);
-    plan.check_leaderless()?;
+    if plan.has_leader() {
+        return Box::pin(leader::get(worker, &plan, get.deadline, usize::MAX)).await;
+    }
     match coordinate_get(worker, &plan, get).await {
         // This node has left the cluster, or the bucket was cleared.
         Err(RequestError::Moved { .. }) => Box::pin(reroute_get(worker, get)).await,
@@ -100,7 +103,9 @@ pub(super) async fn run(
     mut plan: Rc<Plan>,
     request: &KeyRequest,
 ) -> Result<KeyOutcome, RequestError> {
-    plan.check_leaderless()?;
+    if plan.has_leader() {
+        return Box::pin(leader::run(worker, &plan, request)).await;
+    }
     let delay = worker.replica.write_delay();
     if !delay.is_zero() && request.is_write() {
         // Cap the throttling delay, so that it does not make the write miss its deadline.
@@ -190,11 +195,10 @@ impl Worker {
     ) -> Result<KeyOutcome, RequestError> {
         let (bucket, key) = request.bucket_and_key();
         let mut plan = self.plan(bucket, key)?;
-        plan.check_leaderless()?;
         let sloppy = request.sloppy().unwrap_or(plan.settings.sloppy);
         plan.as_fallback =
             as_fallback && sloppy && !plan.view.left && plan.owner(plan.view.me).is_none();
-        if !plan.owns() && !plan.as_fallback {
+        if plan.has_leader() || (!plan.owns() && !plan.as_fallback) {
             return Err(RequestError::Moved { epoch: plan.view.epoch() });
         }
         coordinate(self, &Rc::new(plan), request).await

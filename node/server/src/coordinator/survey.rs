@@ -1,4 +1,5 @@
-//! Requests that go to all members at once: usage counts, the checks of a clear, and scripts.
+//! Requests that go to all members at once: usage counts, the checks of a clear, scripts, and
+//! orders for Redis connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,6 +26,7 @@ use crate::replica::ClusterView;
 const GRACE: Duration = Duration::from_millis(200);
 /// How long to wait for peers' scripts. The client then gets `NOSCRIPT` and loads the script again.
 const SCRIPT_TIMEOUT: Duration = Duration::from_millis(500);
+const CLIENTS_TIMEOUT: Duration = Duration::from_secs(1);
 const POP_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Collects usage reports from the other members, each of which first adopts this node's cluster
@@ -88,6 +90,22 @@ pub(super) async fn scripts(
         }
     }
     None
+}
+
+/// See [`Coordinator::order_clients`](super::request::Coordinator::order_clients).
+pub(super) async fn clients(worker: &Worker, order: Bytes) -> Vec<Bytes> {
+    let (view, deadline) = (worker.views.load(), Instant::now() + CLIENTS_TIMEOUT);
+    let document = view.formed.as_ref().map(|formed| formed.ring.document());
+    let members = document.into_iter().filter(|one| one.feature_level.has_10());
+    let ask = async |node: &NodeId| {
+        let (address, request) = (view.reachable(*node)?, Request::Clients(order.clone()));
+        match worker.peers.call(*node, address, None, request, deadline).await {
+            Ok(Reply::Message(reply)) => Some(reply),
+            _ => None,
+        }
+    };
+    let others = members.flat_map(|one| one.members.keys()).filter(|node| **node != view.me);
+    join_all(others.map(ask)).await.into_iter().flatten().collect()
 }
 
 /// See [`Coordinator::usage`](super::request::Coordinator::usage).

@@ -71,6 +71,8 @@ pub(super) async fn watch(
                 match outcome.process(request.get.deadline, |read| seen.evaluate(read)).await {
                     ChangeStatus::Unchanged => false,
                     ChangeStatus::Changed => true,
+                    // A leader's read is never behind.
+                    ChangeStatus::ChangedUnlessBehind if plan()?.has_leader() => true,
                     ChangeStatus::ChangedUnlessBehind => {
                         !Box::pin(is_behind(worker, &Rc::new(plan()?), &outcome, &seen.context))
                             .await

@@ -27,9 +27,9 @@ use kvasir_core::ring::Partition;
 use kvasir_storage::TableKey;
 use tokio::time::{Instant, timeout_at};
 
-use super::request::Interpreter;
 use super::request::error::RequestError;
 use super::request::pop::SharedWaiters;
+use super::request::{Interpreter, Leader};
 use crate::batcher::Batcher;
 use crate::diagnosis::hot_keys::KeySampler;
 use crate::peer::{PeerReply, Peers, Refusal, Reply, Request};
@@ -95,6 +95,7 @@ pub struct WorkerState {
     /// Shared by all workers.
     pub watches: Arc<Watches>,
     pub interpreter: Rc<dyn Interpreter>,
+    pub leader: Rc<dyn Leader>,
     /// `redis.value_max_bytes`, which also limits what APPEND and SETRANGE produce.
     pub value_max_bytes: usize,
     /// `redis.collection_max_bytes`.

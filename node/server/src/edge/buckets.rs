@@ -26,7 +26,8 @@ pub trait Buckets {
     /// Returns whether the bucket is a Redis database.
     fn is_redis(&self, bucket: &[u8]) -> bool {
         let response = BucketName::new(bucket).and_then(|name| self.settings(name).ok());
-        response.is_some_and(|response| response.settings.mode == Mode::Redis)
+        response
+            .is_some_and(|response| matches!(response.settings.mode, Mode::Redis | Mode::Serial))
     }
 
     /// Returns a bit for each Redis database that is declared, and one for each in mode `serial`.

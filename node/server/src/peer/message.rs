@@ -132,6 +132,8 @@ pub enum Request {
     Store(StoreFrame),
     /// Read small records for a shard's leader.
     Load(LoadFrame),
+    /// List, close or unblock Redis connections. The reply is a [`Reply::Message`]. Since level 10.
+    Clients(Bytes),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -427,6 +429,7 @@ impl Request {
             Self::Hold => "hold",
             Self::Store(_) => "store",
             Self::Load(_) => "load",
+            Self::Clients(_) => "clients",
             _ => "retired",
         }
     }

@@ -168,6 +168,11 @@ impl Peers {
         link
     }
 
+    /// Whether the node's data connection is open.
+    pub fn is_connected(&self, node: NodeId, address: &str) -> bool {
+        self.link(Some(node), address, Class::Data).is_open()
+    }
+
     /// Whether anything has arrived on the node's data connection after `time`.
     pub fn has_responded_since(&self, node: NodeId, address: &str, time: Instant) -> bool {
         self.link(Some(node), address, Class::Data).has_received_since(time)

@@ -85,6 +85,8 @@ pub enum PubSubRequest {
     DeliverAfter { report: LossReport, sequence: Version, messages: Vec<Message> },
     /// The sender is stopping. Since feature level 10.
     Farewell(LossReport),
+    /// Return how many subscribers would get a message on each channel. Since feature level 10.
+    Receivers(Vec<Bytes>),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -29,6 +29,7 @@ use crate::cluster::ControlHandle;
 use crate::coordinator::route::wire::ForwardedResponse;
 use crate::coordinator::{Worker, WorkerState};
 use crate::edge::http::stats::HttpStats;
+use crate::edge::redis::stats::RedisStats;
 use crate::peer::{
     BatchItem, Delta, Hello, Inspection, Operation, PeerHandler, Refusal, Replies, Reply, Request,
     RequestHead, Route, Scan, ScriptRequest,
@@ -52,6 +53,7 @@ pub struct PeerService {
     pub reclaim_owner: Arc<ReclaimOwner>,
     pub pubsub: Arc<Hub>,
     pub shard: ShardHandle,
+    pub redis: Arc<RedisStats>,
     /// This node's progress on partition moves.
     pub moving: Arc<MoveTracker>,
     /// Client latencies, which throttle partition transfers.
@@ -136,6 +138,7 @@ impl PeerService {
             Request::Usage { epoch, selection } => self.usage(from, epoch, &selection).await,
             Request::PopReport { bucket } => Ok(Reply::PopReport(self.worker.pop_report(&bucket))),
             Request::Script(request) => self.script(from, request),
+            Request::Clients(order) => self.order_clients(from, &order),
             Request::PubSub(request) => Ok(Reply::PubSub(self.pubsub.serve(from, request).await)),
             Request::Shard { epoch, messages } => {
                 self.fetch_document(from, epoch);
@@ -175,6 +178,12 @@ impl PeerService {
             other => Err(Refusal::Malformed(format!("{} is not a single request", other.name()))),
         };
         result.unwrap_or_else(Reply::Refused)
+    }
+
+    fn order_clients(&self, from: NodeId, order: &[u8]) -> Result<Reply, Refusal> {
+        self.check_member(from)?;
+        let malformed = || Refusal::Malformed("an order for Redis clients".to_string());
+        self.redis.clients.serve(order).map(Reply::Message).ok_or_else(malformed)
     }
 
     /// Fetches the document of `epoch` from a peer, unless this node has it.

@@ -151,6 +151,20 @@ impl Broker {
     /// calls. On error, no subscriber received it.
     pub async fn publish(&self, message: &Message) -> Result<PublishReceipt, BrokerError> {
         self.check_serving()?;
+        self.send(message, true).await
+    }
+
+    /// Like [`Self::publish`], for a message that it is too late to refuse. A peer that has no room
+    /// for it disconnects its subscribers.
+    pub async fn publish_committed(&self, message: &Message) -> PublishReceipt {
+        self.send(message, false).await.expect("nothing else refuses a message")
+    }
+
+    async fn send(
+        &self,
+        message: &Message,
+        may_refuse: bool,
+    ) -> Result<PublishReceipt, BrokerError> {
         pause().await;
         let patterns = self.hub.patterns_for(&message.channel).await;
         let (view, now, stats) = (self.views.load(), Instant::now(), &self.hub.stats);
@@ -167,7 +181,7 @@ impl Broker {
         let is_reachable = |node, peer: &PubSubPeer| is_up(&view, node) || peer.has_announced(now);
         let mut targets = Vec::new();
         for (&node, peer) in peers.iter().filter(|(_, peer)| peer.may_want(message, now)) {
-            if is_reachable(node, peer) && peer.is_full() && !peer.is_silent(now) {
+            if may_refuse && is_reachable(node, peer) && peer.is_full() && !peer.is_silent(now) {
                 return Err(BrokerError::Full);
             }
             targets.push(node);
@@ -363,6 +377,26 @@ impl Broker {
                 self.peers.notify(node, address, Request::PubSub(PubSubRequest::Invalidate));
             }
         }
+    }
+
+    /// Returns what a `PUBLISH` on each channel would return.
+    pub async fn receivers(&self, channels: Vec<Bytes>) -> Vec<u64> {
+        let mut sums = timed(pin!(self.hub.receivers(&channels))).await;
+        let ask = |broker: Self, node| {
+            let is_silent = broker.with_peer(node, |peer| peer.is_silent(Instant::now()));
+            let request = PubSubRequest::Receivers(channels.clone());
+            let call = tokio::task::spawn_local(async move {
+                broker.call(node, request, CLIENT_WAIT_TIMEOUT).await
+            });
+            // The call to a silent node goes on, and tells when it answers again.
+            async move { if is_silent { None } else { call.await.ok()? } }
+        };
+        for reply in self.broadcast(ask).await {
+            if let PubSubReply::Delivered(counts) = reply {
+                sums.iter_mut().zip(counts).for_each(|(sum, count)| *sum += count);
+            }
+        }
+        sums
     }
 
     /// Counts subscribers by topic on all nodes that respond. Includes only subscriptions made in

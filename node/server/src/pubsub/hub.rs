@@ -64,6 +64,8 @@ pub struct Hub {
     counter: AtomicU64,
     /// The last version of this node's topics that was announced. No peer caches an older one.
     pub(super) announced: AtomicU64,
+    /// Rises when a subscription of this node changes, or a peer's topics do.
+    changes: AtomicU64,
     /// The number of workers whose clients can publish.
     pub(super) open_ports: AtomicU64,
     pub stats: Arc<PubSubStats>,
@@ -71,7 +73,7 @@ pub struct Hub {
 
 impl Hub {
     pub fn new(boot: u64, boot_nonce: u64, limits: MailboxLimits, stats: Arc<PubSubStats>) -> Self {
-        let (peers, counter, announced, open_ports) = Default::default();
+        let (peers, counter, announced, changes, open_ports) = Default::default();
         Self {
             registry: Mutex::new(Registry::new(boot_nonce)),
             peers,
@@ -81,6 +83,7 @@ impl Hub {
             started: Instant::now(),
             counter,
             announced,
+            changes,
             open_ports,
             stats,
         }
@@ -129,6 +132,7 @@ impl Hub {
         let mut peers = self.peers();
         let peer = peers.entry(from).or_default();
         peer.mirror.invalidate();
+        self.changes.fetch_add(1, SeqCst);
         (peer.announced_at, peer.silent_since) = (Some(Instant::now()), None);
     }
 
@@ -136,9 +140,29 @@ impl Hub {
     pub(super) fn update_registry<T>(&self, change: impl FnOnce(&mut Registry) -> T) -> T {
         let mut registry = self.registry();
         let result = change(&mut registry);
+        self.changes.fetch_add(1, SeqCst);
         self.stats.patterns.store(registry.patterns as u64, Relaxed);
         self.stats.channels.store((registry.topics.len() - registry.patterns) as u64, Relaxed);
         result
+    }
+
+    /// Returns another number once a channel may have got its first subscriber, on any node.
+    pub fn changes(&self) -> u64 {
+        self.changes.load(SeqCst)
+    }
+
+    /// Returns how many local subscriptions would get a message on each channel.
+    pub(super) async fn receivers(&self, channels: &[Bytes]) -> Vec<u64> {
+        let mut counts = Vec::with_capacity(channels.len());
+        for channel in channels {
+            pause().await;
+            let mut topics = self.patterns_for(channel).await;
+            topics.push(Topic::channel(channel));
+            let registry = self.registry();
+            let found = topics.iter().filter_map(|topic| registry.topics.get(topic));
+            counts.push(found.map(|subscriptions| subscriptions.len() as u64).sum());
+        }
+        counts
     }
 
     /// Runs a scan to its end, yielding to other tasks.
@@ -270,6 +294,9 @@ impl Hub {
             PubSubRequest::Deliver { sequence, messages } => {
                 let counts = timed(pin!(self.deliver_batch(from, sequence, &messages))).await;
                 PubSubReply::Delivered(counts)
+            }
+            PubSubRequest::Receivers(channels) => {
+                PubSubReply::Delivered(timed(pin!(self.receivers(&channels))).await)
             }
             PubSubRequest::Count { selector, databases } => {
                 PubSubReply::Counted(timed(pin!(self.count(&selector, databases))).await)

@@ -60,8 +60,9 @@ async fn end_watches(shared: Arc<NodeContext>) {
 
 /// Waits for the Redis clients of all workers, since their replies may arrive at any of them.
 pub(super) async fn finish_serial_requests(shared: &NodeContext, deadline: Instant) {
+    let counts = [&shared.redis_stats.connections, &shared.redis_stats.blocked];
     while shared.views.load().serial_databases() != 0
-        && shared.redis_stats.connections.load(Ordering::Relaxed) > 0
+        && counts.iter().any(|count| count.load(Ordering::Relaxed) > 0)
         && Instant::now() < deadline
     {
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -83,6 +84,7 @@ pub(super) fn start_shard(
         inbox: shared.shard.take_inbox()?,
         handle: shared.shard.clone(),
         worker: coordinator.clone(),
+        broker: broker(shared, coordinator),
         files: SmallFiles::new(disk, world.maintenance.clone(), &config.node.data_dir),
         sender: SenderId {
             node: identity.node,

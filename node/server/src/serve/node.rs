@@ -107,7 +107,7 @@ pub fn open(
     let caps = [config.handoff.standins_max_bytes, config.handoff.hints_max_bytes];
     let [fallbacks, hints] = caps.map(|size| ByteCap { max_bytes: size.0 });
     let requests = Arc::new(RequestStats::new(SlowLog::new(config.slow_log.clone())));
-    let redis_stats = Arc::new(RedisStats::new(requests.clone()));
+    let redis_stats = Arc::new(RedisStats::new(requests.clone(), nonce));
     let hub = Hub::new(identity.boot, nonce, bounds::pubsub(&config), redis_stats.pubsub.clone());
     let shared = NodeContext {
         watches,
@@ -475,6 +475,7 @@ fn peer_service(shared: &Arc<NodeContext>, coordinator: &Rc<coordinator::Worker>
         reclaim_owner: shared.reclaim_owner.clone(),
         pubsub: shared.pubsub.clone(),
         shard: shared.shard.clone(),
+        redis: shared.redis_stats.clone(),
         moving: shared.moves.clone(),
         http: shared.http_stats.clone(),
         rate_limiter: shared.pace.clone(),
@@ -546,6 +547,7 @@ fn new_coordinator(
         serial: shared.serial.clone(),
         watches: shared.watches.clone(),
         interpreter,
+        leader: Rc::new(shared.shard.clone()),
         suspensions: pressure.suspensions.clone(),
         peer_clocks: Rc::default(),
         value_max_bytes: shared.config.redis_value_max_bytes().bytes(),

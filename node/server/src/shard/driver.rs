@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -24,12 +25,14 @@ use super::handle::{Client, Input, ShardHandle, ShardInbox};
 use super::host::{JournalPlace, NodeHost};
 use super::journal::JournalDisk;
 use super::loading::FRAME_KEYS;
+use super::lookups::Lookups;
 use super::owners::{OwnerHealth, Owners, room_bytes};
 use super::removal::{QUEUED_ROOTS_MAX, remove_pages};
 use super::signs_of_life::{SuspicionLog, watch_leader};
 use super::sweeper::{SweepPace, Sweeper};
 use crate::coordinator::Worker;
 use crate::peer::Request;
+use crate::pubsub::Broker;
 use crate::replica::{ClusterView, FormedCluster};
 use crate::small_files::SmallFiles;
 use crate::suspension::Suspensions;
@@ -47,6 +50,7 @@ pub struct ShardTask {
     pub handle: ShardHandle,
     pub inbox: ShardInbox,
     pub worker: Worker,
+    pub broker: Broker,
     pub files: SmallFiles,
     pub sender: SenderId,
     pub limits: Limits,
@@ -67,6 +71,7 @@ enum DiskResult {
 struct Driver {
     member: Member<Client>,
     owners: Owners,
+    lookups: Rc<Lookups>,
     scripts: Rc<Scripts>,
     dead_roots: mpsc::Sender<Bytes>,
     disk: Rc<JournalDisk>,
@@ -106,6 +111,7 @@ impl ShardTask {
         spawn_local(sweeper.run());
         let driver = Driver {
             scripts: Rc::new(self.scripts),
+            lookups: Rc::new(Lookups::new(worker.clone(), self.broker, handle.clone())),
             dead_roots,
             acceptors: routing.acceptors.writers().to_vec(),
             member: Member::new(self.sender, promise, self.limits, routing, 0),
@@ -160,8 +166,12 @@ impl Driver {
         self.refresh_view();
         let (formed, health) = (self.formed.clone(), self.owners.health.clone());
         let (replica, scripts) = (&self.disk.replica, self.scripts.clone());
+        let (view, lookups) = (self.view.clone(), self.lookups.clone());
         let host = NodeHost {
             ring: &formed.ring,
+            view: &view,
+            peers: &lookups.worker.peers,
+            lookups: &lookups,
             health: &health,
             scripts: &scripts,
             now_ms: self.now_ms(),
@@ -181,6 +191,7 @@ impl Driver {
                 formed.clone(),
             ));
         }
+        lookups.begin(&mut out.lookups);
         // The sweeper finds those that do not fit.
         out.dead_roots.drain(..).for_each(|root| drop(self.dead_roots.try_send(root)));
         for store in out.stores.drain(..) {
@@ -196,10 +207,18 @@ impl Driver {
     }
 
     fn take(&mut self, input: Input, host: &NodeHost<'_>) {
+        let ms = |time: Instant| time.saturating_duration_since(self.started).as_millis() as u64;
         match input {
             Input::Request { client, request, may_write, arrived } => {
-                let arrived_ms = arrived.saturating_duration_since(self.started).as_millis() as u64;
-                self.member.submit(client, request, may_write, arrived_ms);
+                self.member.submit(client, request, may_write, ms(arrived));
+            }
+            Input::Blocking { client, request, number, arrived } => {
+                number.store(self.member.submit(client, request, true, ms(arrived)), Relaxed);
+            }
+            Input::Withdraw(number) => self.member.withdraw(number.load(Relaxed), host.now_ms),
+            Input::Task(task) => drop(spawn_local(task)),
+            Input::Found(all) => {
+                all.into_iter().for_each(|(lookup, found)| self.member.found(lookup, found, host))
             }
             Input::Messages { from, messages, bytes } => {
                 self.owners.handle.release(bytes);

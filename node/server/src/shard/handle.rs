@@ -2,16 +2,22 @@
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, LocalBoxFuture};
 use kvasir_core::id::NodeId;
 use kvasir_core::version::Ballot;
 use kvasir_shard::{
-    Backlog, Change, Failure, Load, Message, Refusal, RequestResult, Status, Ticket, Waited,
+    Backlog, Change, Failure, Found, Load, Lookup, Message, Refusal, RequestResult, Status, Ticket,
+    Waited,
 };
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
+
+use crate::coordinator::Leader;
 
 /// Messages from peers are dropped while those that wait for the member are larger than this.
 const QUEUED_MAX_BYTES: usize = 64 << 20;
@@ -24,12 +30,36 @@ pub(super) type Client = oneshot::Sender<RequestResult>;
 
 /// Admission bounds the requests among these, and the member its loads and stores.
 pub(super) enum Input {
-    Request { client: Client, request: Bytes, may_write: bool, arrived: Instant },
-    Messages { from: NodeId, messages: Vec<Message>, bytes: usize },
+    Request {
+        client: Client,
+        request: Bytes,
+        may_write: bool,
+        arrived: Instant,
+    },
+    /// The member's task fills in the number, by which the request is withdrawn.
+    Blocking {
+        client: Client,
+        request: Bytes,
+        number: Arc<AtomicU64>,
+        arrived: Instant,
+    },
+    Withdraw(Arc<AtomicU64>),
+    /// Work that outlives its client's connection.
+    Task(BoxFuture<'static, ()>),
+    Found(Vec<(Lookup, Result<Found, String>)>),
+    Messages {
+        from: NodeId,
+        messages: Vec<Message>,
+        bytes: usize,
+    },
     ConnectionLost(NodeId),
     NoLeaderAnswers,
     Loaded(Vec<(Load, Result<Bytes, String>)>),
-    Stored { ticket: Ticket, changes: Vec<Change>, is_stored: bool },
+    Stored {
+        ticket: Ticket,
+        changes: Vec<Change>,
+        is_stored: bool,
+    },
 }
 
 /// What the member last reported.
@@ -71,6 +101,38 @@ pub struct ShardInbox {
     pub(super) promise: Ballot,
 }
 
+/// A request that may wait at the leader.
+pub struct BlockingRequest {
+    handle: ShardHandle,
+    /// Until it is withdrawn.
+    number: Option<Arc<AtomicU64>>,
+    answer: oneshot::Receiver<RequestResult>,
+}
+
+impl BlockingRequest {
+    /// Has it answered as for a timeout, unless it is served first.
+    pub fn withdraw(&mut self) {
+        self.number.take().into_iter().for_each(|number| self.handle.send(Input::Withdraw(number)));
+    }
+
+    /// Must not be called again once it is ready.
+    pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, Failure>> {
+        self.answer
+            .poll_unpin(cx)
+            .map(|answer| answer.map_or(Err(Failure::Unknown), |one| one.result))
+    }
+}
+
+impl Leader for ShardHandle {
+    fn run(&self, request: Bytes, may_write: bool) -> LocalBoxFuture<'_, Result<Bytes, Failure>> {
+        Box::pin(Self::run(self, request, may_write).map(|answer| answer.result))
+    }
+
+    fn node(&self) -> Option<NodeId> {
+        self.status().leader.map(|(node, _)| node)
+    }
+}
+
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -95,13 +157,35 @@ impl ShardHandle {
 
     /// Has the leader run a [`kvasir_commands::Request`].
     pub async fn run(&self, request: Bytes, may_write: bool) -> RequestResult {
+        self.run_since(request, may_write, Instant::now()).await
+    }
+
+    /// Like [`Self::run`], with a deadline that counts from `arrived`.
+    pub async fn run_since(
+        &self,
+        request: Bytes,
+        may_write: bool,
+        arrived: Instant,
+    ) -> RequestResult {
         let (client, answer) = oneshot::channel();
-        self.send(Input::Request { client, request, may_write, arrived: Instant::now() });
+        self.send(Input::Request { client, request, may_write, arrived });
         answer.await.unwrap_or_else(|_| {
             let failure =
                 if may_write { Failure::Unknown } else { Failure::Refused(Refusal::NoLeader) };
             RequestResult { result: Err(failure), waited: Waited::default() }
         })
+    }
+
+    /// Starts a [blocking](kvasir_commands::RequestBuilder::blocking) request.
+    pub fn block(&self, request: Bytes, arrived: Instant) -> BlockingRequest {
+        let ((client, answer), number) = (oneshot::channel(), Arc::<AtomicU64>::default());
+        self.send(Input::Blocking { client, request, number: number.clone(), arrived });
+        BlockingRequest { handle: self.clone(), number: Some(number), answer }
+    }
+
+    /// Runs a task beside the member. Unlike spawning it, this is safe in a destructor.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.send(Input::Task(Box::pin(task)));
     }
 
     /// Waits until the owners have all changes that were made before this call.

@@ -2,14 +2,17 @@
 
 use std::cell::RefCell;
 
-use kvasir_commands::Scripts;
+use bytes::Bytes;
+use kvasir_commands::{CURSOR_SHIFT, Scripts};
+use kvasir_core::id::NodeId;
 use kvasir_core::ring::{DATABASES, JOURNAL_KEY, Partition, Ring};
 use kvasir_journal::{Acceptors, Standing};
 use kvasir_shard::{JournalRouting, Key, Refusal};
 use kvasir_storage::TableKey;
 
+use super::lookups::Lookups;
 use super::owners::OwnerHealth;
-use crate::peer::Route;
+use crate::peer::{Peers, Route};
 use crate::replica::{ClusterView, ReplicaRole};
 
 /// How long a leader may be silent, within a data center and between several.
@@ -18,6 +21,9 @@ const REMOTE_SILENCE_MS: u64 = 300;
 
 pub(super) struct NodeHost<'a> {
     pub ring: &'a Ring,
+    pub view: &'a ClusterView,
+    pub peers: &'a Peers,
+    pub lookups: &'a Lookups,
     pub health: &'a RefCell<OwnerHealth>,
     pub scripts: &'a Scripts,
     pub now_ms: u64,
@@ -56,6 +62,19 @@ impl kvasir_shard::Host for NodeHost<'_> {
 
     fn scripts(&self) -> &Scripts {
         self.scripts
+    }
+
+    fn cursor(&self, key: &Key) -> u64 {
+        self.ring.locate(bucket(key), &key.name).0 >> CURSOR_SHIFT
+    }
+
+    fn receivers(&self, channel: &Bytes) -> Option<u64> {
+        self.lookups.known_receivers(channel)
+    }
+
+    fn is_connected(&self, node: NodeId) -> bool {
+        let member = self.view.members.get(&node);
+        member.is_some_and(|member| self.peers.is_connected(node, &member.peer_address))
     }
 
     fn check_store(&self, key: &Key, room_bytes: u64) -> Result<(), Refusal> {

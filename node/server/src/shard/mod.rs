@@ -6,6 +6,7 @@
 //! - `host` answers its questions from the cluster view.
 //! - `journal` writes its journal and its promise.
 //! - `owners` stores records at a majority of their owners, and `loading` reads them there.
+//! - `lookups` lists keys and counts subscribers for scripts.
 //! - `removal` has the pages of dead trees deleted, and `sweeper` finds those and expired keys.
 //! - `signs_of_life` sends its heartbeats, and notices a closed connection to the leader.
 
@@ -14,11 +15,12 @@ mod handle;
 mod host;
 mod journal;
 pub mod loading;
+mod lookups;
 pub mod owners;
 mod removal;
 pub mod signs_of_life;
 mod sweeper;
 
-pub use handle::{Cleanup, ShardHandle, ShardInbox};
+pub use handle::{BlockingRequest, Cleanup, ShardHandle, ShardInbox};
 pub use journal::load_promise;
 pub use sweeper::SweepPace;

@@ -10,27 +10,21 @@ use kvasir_journal::planted::{Bug, is_planted};
 
 use super::Leader;
 use super::draft::{DISK_COPIES, SMALL_BYTES};
-use super::running::{REPLY_MAX_BYTES, too_large};
+use super::running::{Obstacle, REPLY_MAX_BYTES, too_large};
 use super::waiting::{Job, RequestId};
 use crate::host::{Host, Key, Load};
-use crate::message::{LARGE_REPLY_BYTES, Message, Refusal, Reply, Run, SETTLE, Verdict};
+use crate::message::{
+    AWAIT_COPIES, LARGE_REPLY_BYTES, Message, Refusal, Reply, Run, SETTLE, Verdict, WITHDRAW,
+};
 
 /// Writes wait while the journal is larger than this.
 const JOURNAL_MAX_BYTES: usize = 32 << 20;
 /// Further requests are refused while the waiting ones take this much.
-const WAITING_MAX_BYTES: usize = 64 << 20;
+pub(super) const WAITING_MAX_BYTES: usize = 64 << 20;
 /// Bounds the loads that one request starts with.
 const KEYS_MAX: usize = 100_000;
 /// A request is refused after this long, so that its sender learns in time that it had no effect.
-const WAIT_MAX_MS: u64 = 1_800;
-
-/// A request that waits until the changes up to a batch are stored.
-pub(super) struct Settling {
-    id: RequestId,
-    copy: u64,
-    pub batch: u64,
-    arrived_ms: u64,
-}
+pub(super) const WAIT_MAX_MS: u64 = 1_800;
 
 /// A tree trusts its pages.
 fn check_loaded(key: &Key, record: Bytes) -> Result<Bytes, String> {
@@ -49,7 +43,7 @@ impl Leader {
         host: &impl Host,
         out: &mut Vec<(NodeId, Message)>,
     ) {
-        let Run { ballot, sender, copy, floor, votes, received, requests } = run;
+        let Run { ballot, sender, copy, floor, votes, received, requests, report } = run;
         if ballot != self.ballot() && !is_planted(Bug::AnyBallot) {
             return out.push((via, Message::Leads { node: self.me, ballot: self.ballot() }));
         }
@@ -59,24 +53,32 @@ impl Leader {
             Ok(_) => return,
             Err(life) => return out.push((sender.node, Message::Obsolete { sender, life })),
         };
-        (state.via, state.copy) = (via, copy);
+        (state.via, state.copy, state.heard_ms) = (via, copy, host.now_ms());
         state.votes =
             votes && sender.node != self.me && self.replication.is_majority_with(sender.node);
         state.raise_floor(floor, None, &mut self.pins);
         received.into_iter().for_each(|number| self.large_replies.remove((sender.node, number)));
         let floor = if is_planted(Bug::OldCopy) { 0 } else { state.floor };
         let below = if is_new { u64::MAX } else { floor };
-        self.waiting.drop_below((sender.node, below));
+        self.drop_below((sender.node, below));
+        report.into_iter().for_each(|report| self.take_report(sender.node, &report, host.now_ms()));
         self.settling.retain(|waiter| waiter.id.0 != sender.node || waiter.id.1 >= below);
         for (number, request) in requests.into_iter().filter(|(number, _)| *number >= floor) {
             self.admit((sender.node, number), copy, request, host);
         }
     }
 
+    /// Drops the requests of a sender below this number, whatever they wait for.
+    pub(super) fn drop_below(&mut self, floor: RequestId) {
+        self.waiting.drop_below(floor);
+        self.blocked.below(floor).into_iter().for_each(|id| self.blocked.remove(id));
+    }
+
     fn admit(&mut self, id: RequestId, copy: u64, encoded: Bytes, host: &impl Host) {
         let sender = self.senders.get_mut(id.0);
         let seed = sender.id.nonce ^ id.1.wrapping_mul(0xd6e8_feb8_6659_fd93);
-        if let Some(receipt) = sender.receipts.get(&id.1) {
+        let is_blind = is_planted(Bug::WithdrawBlindly) && encoded == WITHDRAW;
+        if let Some(receipt) = sender.receipts.get(&id.1).filter(|_| !is_blind) {
             let (verdict, batch) = (Verdict::Wrote(receipt.reply.clone()), receipt.batch);
             return self.reply(id, Reply { number: id.1, copy, verdict, load_ms: 0 }, batch, 0);
         } else if let Some((verdict, seen)) = sender.slow_verdicts.get(&id.1).cloned() {
@@ -86,11 +88,17 @@ impl Leader {
                 seen,
             );
         } else if encoded == SETTLE {
-            let (batch, arrived_ms) = (self.pins.open(), host.now_ms());
-            return self.settling.push(Settling { id, copy, batch, arrived_ms });
+            return self.settle(id, copy, host.now_ms());
+        } else if let [AWAIT_COPIES, wanted, low, high] = encoded[..] {
+            let wait_ms = WAIT_MAX_MS.min(u16::from_le_bytes([low, high]).into());
+            return self.await_copies((id, copy), wanted, host.now_ms() + wait_ms);
+        } else if encoded == WITHDRAW {
+            self.waiting.drop_one(id);
+            return self.refuse(id, copy, Refusal::Withdrawn);
         }
+        let is_waiting = self.waiting.replace_copy(id, copy);
         // A large reply is slow, so its request is often repeated.
-        if self.waiting.replace_copy(id, copy) || self.large_replies.contains(id) {
+        if self.confirm_blocked(id, copy) || is_waiting || self.large_replies.contains(id) {
             return;
         }
         let (bytes, arrived_ms) = (encoded.len(), host.now_ms());
@@ -111,6 +119,7 @@ impl Leader {
             largest_bytes: 0,
             has_large_reply: false,
             failure: None,
+            found: None,
         };
         self.run_or_queue(job, host);
     }
@@ -129,9 +138,14 @@ impl Leader {
             self.is_behind || self.is_busy() || (job.may_write && self.waiting.has_ready());
         let mut obstacle = None;
         if is_loaded && !is_behind && self.has_room(&job, host) {
-            let Err(found) = self.run(&job, None, host) else { return };
+            let Err(found) = self.run(&job, None, host) else { return self.serve_blocked(host) };
             obstacle = Some(found);
         }
+        self.queue(job, obstacle, host);
+    }
+
+    /// Lets a request wait for its keys, for room, and for what its run has met.
+    pub(super) fn queue(&mut self, job: Job, obstacle: Option<Obstacle>, host: &impl Host) {
         if self.waiting.bytes() > WAITING_MAX_BYTES {
             return self.refuse(job.id, job.copy, Refusal::Overloaded);
         }
@@ -140,7 +154,7 @@ impl Leader {
         for used in request.keys().filter(|used| used.needs_load) {
             self.want(place, &Key { database: used.database, name: used.key }, None);
         }
-        obstacle.into_iter().for_each(|obstacle| self.wait_for(place, obstacle));
+        obstacle.into_iter().for_each(|obstacle| self.wait_for(place, obstacle, host));
     }
 
     /// Keeps a record cached until a request ends, and loads it first if necessary.
@@ -232,26 +246,15 @@ impl Leader {
         }
     }
 
-    pub(super) fn answer_settled(&mut self, host: &impl Host) {
-        for Settling { id, copy, batch, arrived_ms } in std::mem::take(&mut self.settling) {
-            if self.storing.is_settled(batch) && self.inherited.len() == 0 {
-                let verdict = Verdict::Read { reply: Bytes::new(), needs_vote: false };
-                let round = self.replication.confirm(false);
-                self.reply(id, Reply { number: id.1, copy, verdict, load_ms: 0 }, 0, round);
-            } else if host.now_ms() >= arrived_ms + WAIT_MAX_MS {
-                self.refuse(id, copy, Refusal::Unwritable);
-            } else {
-                self.settling.push(Settling { id, copy, batch, arrived_ms });
-            }
-        }
-    }
-
     pub(super) fn refuse_overdue(&mut self, host: &impl Host) {
         while let Some((place, job)) = self.waiting.oldest()
             && host.now_ms() >= job.arrived_ms + WAIT_MAX_MS
         {
             let refusal = match &job.failure {
                 Some(reason) => Refusal::Unreadable(reason.to_string()),
+                None if job.found.as_ref().is_some_and(|found| found.has_listings()) => {
+                    too_large(job, "listing the keys takes too long")
+                }
                 None if job.stalls > 1 || self.waiting.lacks_records(place) => Refusal::SlowLoads,
                 None => Refusal::Overloaded,
             };

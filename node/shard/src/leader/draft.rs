@@ -1,8 +1,11 @@
 //! The cache as one request sees it. The request's changes stay apart, so they can be discarded.
 
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvasir_commands::{Entry, Keyspace, Missing, Stamp};
+use kvasir_commands::{CURSOR_END, Entry, Keyspace, Listed, Missing, Stamp};
 use kvasir_core::version::{RedisType, Version, Versioned};
 use kvasir_journal::planted::{Bug, is_planted};
 use kvasir_pages::{PageChange, Splice};
@@ -10,7 +13,9 @@ use smallvec::SmallVec;
 
 use super::cache::Cache;
 use super::inheritance::encode_splice;
+use super::lookups::{Findings, Listing, Lookups, Position, between, presence};
 use crate::host::{Change, Host, Key};
+use crate::lookup::Query;
 use crate::message::Refusal;
 
 /// What one request may add to the journal.
@@ -45,6 +50,7 @@ pub(super) struct Needs {
     pub missing: Vec<(Key, Option<Version>)>,
     /// The others, if it was asked to note them.
     pub cached: Option<Vec<Key>>,
+    pub queries: BTreeSet<Query>,
     pub lacks_leaf: bool,
     /// The memory of each list.
     missing_bytes: usize,
@@ -64,6 +70,12 @@ impl Needs {
         }
     }
 
+    fn note_query(&mut self, query: Query, name_bytes: usize) {
+        if self.missing_bytes < NEEDS_MAX_BYTES && self.queries.insert(query) {
+            self.missing_bytes += NEED_BYTES + name_bytes;
+        }
+    }
+
     fn note_cached(&mut self, key: &Key) {
         if let Some(cached) = self.cached.as_mut().filter(|_| self.cached_bytes < NEEDS_MAX_BYTES) {
             self.cached_bytes += NEED_BYTES + key.name.len();
@@ -74,12 +86,16 @@ impl Needs {
 
 pub(super) struct Draft<'a, H> {
     cache: &'a mut Cache,
+    lookups: &'a Lookups,
     host: &'a H,
     /// That of the request, if it changes anything.
     version: Version,
     time_ms: u64,
     changes: SmallVec<Written, 3>,
     index: Option<HashMap<Key, usize>>,
+    /// The changed keys as a listing needs them, and how many of the changes that covers.
+    listed: (BTreeMap<Position, usize>, usize),
+    pub found: Option<Rc<Findings>>,
     /// The size of the changes in the journal, and as whole records.
     journaled_bytes: usize,
     bytes: usize,
@@ -115,20 +131,23 @@ fn decode(record: &Bytes) -> Option<Versioned> {
 impl<'a, H: Host> Draft<'a, H> {
     /// `max_bytes` limits its changes as whole records.
     pub fn new(
-        cache: &'a mut Cache,
+        (cache, lookups): (&'a mut Cache, &'a Lookups),
         host: &'a H,
         (version, time_ms): (Version, u64),
         max_bytes: usize,
     ) -> Self {
-        let (changes, index, needs, dead_roots) = Default::default();
+        let (changes, index, listed, found, needs, dead_roots) = Default::default();
         let [journaled_bytes, bytes, read_ahead] = [0; 3];
         Self {
             cache,
+            lookups,
             host,
             version,
             time_ms,
             changes,
             index,
+            listed,
+            found,
             journaled_bytes,
             bytes,
             max_bytes,
@@ -217,6 +236,40 @@ impl<'a, H: Host> Draft<'a, H> {
         self.changes.push(new);
     }
 
+    /// Takes a step in a listing, corrected by the later changes and then by the request's own.
+    fn step(&mut self, listing: &Listing, (database, from): (u8, u64), count: usize) -> Listed {
+        for (at, Written { key, .. }) in self.changes.iter().enumerate().skip(self.listed.1) {
+            if !key.is_page() {
+                self.listed.0.insert((key.database, self.host.cursor(key), key.name.clone()), at);
+            }
+        }
+        (self.listed.1, self.seen) = (self.changes.len(), self.seen.max(self.lookups.last_batch));
+        let incarnation = self.host.incarnation(database);
+        let keys = if listing.incarnation < incarnation { &[] } else { &listing.keys[..] };
+        let stored = keys[keys.partition_point(|key| key.cursor < from)..].iter();
+        let stored = stored.map(|key| (key.cursor, &key.name, Some((key.kind, key.deadline_ms))));
+        let rest = between(database, from..listing.cursors.end);
+        let changed = self.lookups.changed.range(rest.clone()).map(|((_, cursor, name), one)| {
+            (*cursor, name, one.presence.filter(|_| one.incarnation >= incarnation))
+        });
+        let own = self.listed.0.range(rest).map(|((_, cursor, name), at)| {
+            (*cursor, name, presence(self.changes[*at].entry.as_ref()))
+        });
+        let ends = [stored.clone().nth(count), changed.clone().nth(count), own.clone().nth(count)];
+        let end = ends.into_iter().flatten().map(|(cursor, ..)| cursor.max(from + 1)).min();
+        let (end, mut merged) = (end.unwrap_or(listing.cursors.end), BTreeMap::new());
+        let is_within = |(cursor, ..): &(u64, _, _)| *cursor < end;
+        let all = stored.take_while(is_within).chain(changed.take_while(is_within));
+        for (cursor, name, presence) in all.chain(own.take_while(is_within)) {
+            merged.insert((cursor, name), presence);
+        }
+        let keys = merged.into_iter().filter_map(|((_, name), presence)| {
+            let (kind, deadline_ms) = presence?;
+            deadline_ms.is_none_or(|ms| ms >= self.time_ms).then(|| (name.clone(), kind))
+        });
+        Listed { keys: keys.collect(), next: Some(end).filter(|end| *end < CURSOR_END) }
+    }
+
     /// Returns the records that the request has changed. If it has only removed elements, it needs
     /// no room on the disks.
     pub fn finish(
@@ -282,6 +335,34 @@ impl<H: Host> Keyspace for Draft<'_, H> {
         [self.host.incarnation(database), version.epoch, version.counter]
     }
 
+    fn written_ms(&mut self, database: u8, key: &Bytes) -> Option<u64> {
+        let key = Key { database, name: key.clone() };
+        match self.position(&key) {
+            Some(_) => Some(self.time_ms),
+            None => Some(self.committed(&key, None).ok()??.written_ms),
+        }
+    }
+
+    fn list(&mut self, database: u8, pattern: &Bytes, cursor: u64, count: usize) -> Listed {
+        let found = self.found.clone();
+        if let Some(listing) = found.as_ref().and_then(|all| all.listing(database, pattern, cursor))
+        {
+            return self.step(listing, (database, cursor), count);
+        }
+        let query = Query::Keys { database, pattern: pattern.clone(), cursor, limit: count };
+        self.needs.note_query(query, pattern.len());
+        Listed::default()
+    }
+
+    fn receivers(&mut self, channel: &Bytes) -> u64 {
+        let found = self.found.as_ref().and_then(|found| found.receivers.get(channel).copied());
+        found.or_else(|| self.host.receivers(channel)).unwrap_or_else(|| {
+            self.needs.note_query(Query::Receivers(channel.clone()), channel.len());
+            // Some scripts stop publishing at zero, and would show their next channel only later.
+            1
+        })
+    }
+
     fn page(&mut self, name: Bytes, version: Option<u128>) -> Result<Bytes, Missing> {
         let key = Key::page(name);
         let version =
@@ -310,7 +391,7 @@ impl<H: Host> Keyspace for Draft<'_, H> {
     }
 
     fn is_complete(&self) -> bool {
-        self.needs.missing.is_empty()
+        self.needs.missing.is_empty() && self.needs.queries.is_empty()
     }
 
     fn next_tree(&mut self) -> u32 {

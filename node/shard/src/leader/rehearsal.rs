@@ -98,9 +98,9 @@ impl Leader {
         }
     }
 
-    pub(super) fn wait_for(&mut self, place: u64, obstacle: Obstacle) {
+    pub(super) fn wait_for(&mut self, place: u64, obstacle: Obstacle, host: &impl Host) {
         match obstacle {
-            Obstacle::Unloaded(needs, clock_us) => self.stall(place, needs, clock_us),
+            Obstacle::Unloaded(needs, clock_us) => self.stall(place, (needs, clock_us), host),
             Obstacle::HeldKey => {
                 self.rehearsals.holder.iter_mut().for_each(|holder| holder.rivals.push(place));
                 self.waiting.set_parked(place, true);
@@ -109,7 +109,7 @@ impl Leader {
         }
     }
 
-    fn stall(&mut self, place: u64, needs: Needs, clock_us: u64) {
+    fn stall(&mut self, place: u64, (needs, clock_us): (Needs, u64), host: &impl Host) {
         self.rehearsals.incomplete_runs += 1;
         let has_failed = |(key, _): &(Key, _)| self.waiting.awaits(place, key) == Some(false);
         if needs.missing.iter().any(has_failed) {
@@ -131,6 +131,7 @@ impl Leader {
             return self.refuse_for_reading(place);
         }
         self.want_all(place, &needs);
+        needs.queries.into_iter().for_each(|query| self.look_up(place, query, host));
         let holds = stalls >= STALLS_BEFORE_HOLDING
             && !is_planted(Bug::NoHolding)
             && self.rehearsals.hold(place, clock_us, &mut self.waiting);
@@ -153,7 +154,8 @@ impl Leader {
         let mut places = std::mem::take(&mut self.rehearsals.stalled);
         places.sort_unstable();
         let ((version, context), max_bytes) = (self.next_run(host), self.pages_max_bytes());
-        let mut draft = Draft::new(&mut self.cache, host, (version, self.time_ms), max_bytes);
+        let mut draft =
+            Draft::new((&mut self.cache, &self.lookups), host, (version, self.time_ms), max_bytes);
         let (mut found, mut work) = (Vec::new(), 0);
         // A lone request would only find again what it has just lacked.
         let is_needed = places.len() > 1 || !self.waiting.lacks_records(places[0]);

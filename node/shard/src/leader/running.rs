@@ -57,7 +57,7 @@ fn refusal_of(job: &Job, stopped: Stopped) -> Refusal {
 
 /// Runs a request on a draft.
 pub(super) fn run_on<H: Host>(draft: &mut Draft<'_, H>, job: &Job, context: Context) -> RunReport {
-    draft.needs = Needs::new(job.stalls > 0);
+    (draft.needs, draft.found) = (Needs::new(job.stalls > 0), job.found.clone());
     draft.read_ahead = job.read_ahead.min(READ_AHEAD_BYTES / job.largest_bytes.max(1));
     job.request.run(draft, Context { seed: job.seed, ..context })
 }
@@ -67,7 +67,9 @@ impl Leader {
     pub(super) fn next_run<'a>(&mut self, host: &'a impl Host) -> (Version, Context<'a>) {
         self.time_ms = self.time_ms.max(host.time_ms());
         self.clock_us = self.clock_us.max(self.time_ms * 1_000);
-        let version = Version { counter: self.version.counter + 1, ..self.version };
+        // HTTP clients get the counter as a fencing number, which is at least the time.
+        let least = if is_planted(Bug::LowVersions) { 0 } else { self.time_ms * 1_000 };
+        let version = Version { counter: least.max(self.version.counter + 1), ..self.version };
         let context = Context {
             now_ms: self.time_ms,
             clock_us: self.clock_us,
@@ -89,14 +91,16 @@ impl Leader {
     /// Runs the requests that are ready, until the turn is used up.
     pub(super) fn run_ready(&mut self, host: &impl Host) {
         let mut from = 0;
+        self.serve_blocked(host);
         while !self.is_busy()
             && let Some(place) = self.waiting.next_ready(from, |job| self.has_room(job, host))
         {
             let job = self.waiting.job_mut(place).clone();
             match self.run(&job, Some(place), host) {
                 Ok(()) => drop(self.waiting.remove(place)),
-                Err(obstacle) => self.wait_for(place, obstacle),
+                Err(obstacle) => self.wait_for(place, obstacle, host),
             }
+            self.serve_blocked(host);
             from = place + 1;
         }
     }
@@ -112,8 +116,9 @@ impl Leader {
         context.clock_us = self.rehearsals.clock_of(place).unwrap_or(context.clock_us);
         self.clock_us += job.request.scripts() as u64;
         let (backlog_bytes, max_bytes) = (self.backlog_bytes(), self.pages_max_bytes());
-        let mut draft = Draft::new(&mut self.cache, host, (version, self.time_ms), max_bytes);
-        let RunReport { outcome, work, has_added } = run_on(&mut draft, job, context);
+        let mut draft =
+            Draft::new((&mut self.cache, &self.lookups), host, (version, self.time_ms), max_bytes);
+        let RunReport { outcome, work, has_added, awaited } = run_on(&mut draft, job, context);
         self.turn_work += work;
         let is_complete = draft.is_complete() || is_planted(Bug::CountIncomplete);
         if !is_complete && outcome != Err(Stopped::UnknownScript) {
@@ -139,31 +144,35 @@ impl Leader {
             Ok((reply, changes)) => {
                 self.dead_roots.append(&mut dead_roots);
                 self.version = if changes.is_empty() { self.version } else { version };
-                self.conclude(job, (reply, seen), changes.into_iter(), host);
+                let has_changes = !changes.is_empty();
+                changes.into_iter().for_each(|change| self.apply(change, host));
+                match awaited {
+                    // All that it can have changed is that expired keys are gone.
+                    Some(keys) if has_changes => self.block(job, keys, (reply, self.pins.open())),
+                    Some(keys) => self.block(job, keys, (reply, seen)),
+                    None => self.conclude(job, (reply, seen), has_changes, host),
+                }
             }
             Err(refusal) => self.conclude_without_effect(job, Verdict::Refused(refusal), 0),
         }
         Ok(())
     }
 
-    fn conclude(
-        &mut self,
-        job: &Job,
-        (reply, seen): (Bytes, u64),
-        changes: impl ExactSizeIterator<Item = Recorded>,
-        host: &impl Host,
-    ) {
+    fn apply(&mut self, (change, splice): Recorded, host: &impl Host) {
+        if !change.key.is_page() {
+            self.blocked.note(&change);
+            self.lookups.note(&change, self.pins.open(), host);
+        }
+        self.record(change, splice.as_deref());
+    }
+
+    fn conclude(&mut self, job: &Job, (reply, seen): (Bytes, u64), wrote: bool, host: &impl Host) {
         if reply.len() >= LARGE_REPLY_BYTES {
             self.large_replies.add(job.id, reply.len(), host.now_ms());
         }
-        if changes.len() == 0 {
-            return self.conclude_without_effect(
-                job,
-                Verdict::Read { reply, needs_vote: false },
-                seen,
-            );
+        if !wrote {
+            return self.conclude_without_effect(job, Verdict::read(reply), seen);
         }
-        changes.for_each(|(change, splice)| self.record(change, splice.as_deref()));
         let kept = if reply.len() <= RECEIPT_MAX_BYTES { reply.clone() } else { Bytes::new() };
         let batch = self.pins.open();
         self.add_receipt(job.id, Receipt { reply: kept, batch, since_ms: host.now_ms() });
@@ -215,6 +224,9 @@ impl Leader {
     }
 
     pub(super) fn reply(&mut self, id: RequestId, reply: Reply, batch: u64, round: u64) {
+        if !matches!(reply.verdict, Verdict::Read { blocks: true, .. }) {
+            self.blocked.remove(id);
+        }
         self.senders.hold(id.0, HeldReply { reply, batch: batch.max(self.first_batch), round });
     }
 }

@@ -9,9 +9,10 @@ use bytes::Bytes;
 use kvasir_core::id::NodeId;
 use kvasir_journal::Replication;
 use kvasir_journal::effects::{Effect, SenderId};
+use kvasir_journal::planted::{Bug, is_planted};
 
 use super::trimming::Pins;
-use crate::message::{Done, Message, Relayed, Reply, Verdict, chunks};
+use crate::message::{Done, Message, Relayed, Reply, Report, Verdict, chunks};
 
 pub(super) struct Receipt {
     /// Empty if it was too large to keep.
@@ -32,6 +33,8 @@ pub(super) struct SenderState {
     /// The node from which its last message came: itself, or one that relays.
     pub via: NodeId,
     pub copy: u64,
+    /// When its last message came.
+    pub heard_ms: u64,
     /// Whether its vote and the leader's confirm a read.
     pub votes: bool,
     /// Requests below this number are ignored.
@@ -43,6 +46,8 @@ pub(super) struct SenderState {
     /// that it has seen.
     pub slow_verdicts: BTreeMap<u64, (Verdict, u64)>,
     held: Vec<HeldReply>,
+    /// The answer to its report, until that is sent.
+    pub unknown: Option<Vec<u64>>,
 }
 
 #[derive(Default)]
@@ -58,12 +63,14 @@ impl SenderState {
             id,
             via: id.node,
             copy: 0,
+            heard_ms: 0,
             votes: false,
             floor: 0,
             floor_batch,
             receipts,
             slow_verdicts,
             held,
+            unknown: None,
         }
     }
 
@@ -81,6 +88,14 @@ impl SenderState {
         while let Some(first) = self.receipts.first_entry().filter(|first| *first.key() < floor) {
             pins.remove(first.remove().batch);
         }
+    }
+
+    /// Drops the receipts of the requests that have ended. Their copies are older than the report.
+    pub fn forget_ended(&mut self, report: &Report, pins: &mut Pins) {
+        let has_ended = |number: &u64| report.has_ended(*number) || is_planted(Bug::ForgetParked);
+        self.slow_verdicts.extract_if(..report.floor, |number, _| has_ended(number)).for_each(drop);
+        let ended = self.receipts.extract_if(..report.floor, |number, _| has_ended(number));
+        ended.for_each(|(_, receipt)| pins.remove(receipt.batch));
     }
 
     pub fn add_receipt(&mut self, number: u64, receipt: Receipt, pins: &mut Pins) {
@@ -101,6 +116,11 @@ impl Senders {
 
     pub fn get_mut(&mut self, node: NodeId) -> &mut SenderState {
         self.states.get_mut(&node).expect("the sender of a request is known")
+    }
+
+    /// Returns the senders whose last message came before this time.
+    pub fn silent_since(&self, time_ms: u64) -> Vec<NodeId> {
+        self.states.values().filter(|one| one.heard_ms < time_ms).map(|one| one.id.node).collect()
     }
 
     /// Returns a sender's state, and forgets its earlier life. Fails with the number of a later one.
@@ -143,7 +163,8 @@ impl Senders {
 
     /// Sends the replies that need not wait any longer.
     pub fn release(&mut self, me: NodeId, journal: &Replication, out: &mut Vec<(NodeId, Message)>) {
-        for state in self.states.values_mut().filter(|state| !state.held.is_empty()) {
+        let has_news = |state: &&mut SenderState| !state.held.is_empty() || state.unknown.is_some();
+        for state in self.states.values_mut().filter(has_news) {
             let (committed, to) = (journal.committed(), state.id.node);
             let confirmed = [None, Some(to)].map(|voter| journal.confirmed(voter));
             let is_due = |held: &mut HeldReply| {
@@ -152,8 +173,12 @@ impl Senders {
             };
             let due = Vec::from_iter(state.held.extract_if(.., is_due).map(|held| held.reply));
             self.held_bytes -= due.iter().map(Reply::bytes).sum::<usize>();
-            for replies in chunks(due, Reply::bytes).into_iter().filter(|some| !some.is_empty()) {
-                let done = Done { ballot: journal.ballot(), sender: state.id, replies };
+            if due.is_empty() && state.unknown.is_none() {
+                continue;
+            }
+            for replies in chunks(due, Reply::bytes) {
+                let unknown = state.unknown.take().unwrap_or_default();
+                let done = Done { ballot: journal.ballot(), sender: state.id, replies, unknown };
                 out.push(match state.via == to {
                     true => (to, Message::Done(done)),
                     false => {

@@ -166,7 +166,7 @@ impl Leader {
         self.open.push_for(sender, &Effect::Floor(floor));
         let batch = Some(self.pins.open());
         self.senders.get_mut(sender.node).raise_floor(floor, batch, &mut self.pins);
-        self.waiting.drop_below((sender.node, floor));
+        self.drop_below((sender.node, floor));
     }
 
     /// Returns the effects in a batch that pin one before `end`, each with about its size. It leaves

@@ -10,11 +10,12 @@ use kvasir_commands::Request;
 use kvasir_core::id::NodeId;
 
 use super::cache::ENTRY_BYTES;
+use super::lookups::Findings;
 use crate::host::Key;
 use crate::message::{Reply, Verdict};
 
 /// The memory of a waiting request apart from its bytes, and that for each record that it wants.
-const WAITER_BYTES: usize = 256;
+pub(super) const WAITER_BYTES: usize = 256;
 
 /// The sender of a request, and its number there.
 pub(super) type RequestId = (NodeId, u64);
@@ -40,6 +41,8 @@ pub(super) struct Job {
     pub has_large_reply: bool,
     /// Why one of its loads has failed.
     pub failure: Option<Rc<str>>,
+    /// The results of its lookups.
+    pub found: Option<Rc<Findings>>,
 }
 
 impl Job {
@@ -158,6 +161,21 @@ impl Waiting {
         places
     }
 
+    /// Has a request wait for a lookup.
+    pub fn begin_lookup(&mut self, place: u64) {
+        self.waiters.get_mut(&place).expect("the place is taken").missing += 1;
+        self.ready.remove(&place);
+    }
+
+    /// Notes the end of a lookup, whose result the request keeps in this many bytes.
+    pub fn end_lookup(&mut self, place: u64, bytes: usize, now_ms: u64) {
+        let waiter = self.waiters.get_mut(&place).expect("the place is taken");
+        (waiter.job.loaded_ms, waiter.missing) = (now_ms, waiter.missing - 1);
+        waiter.job.bytes += bytes;
+        self.bytes += bytes;
+        self.ready.extend((waiter.missing == 0 && !waiter.is_parked).then_some(place));
+    }
+
     /// Has no effect once the request has ended.
     pub fn set_parked(&mut self, place: u64, is_parked: bool) {
         let Some(waiter) = self.waiters.get_mut(&place) else { return };
@@ -190,6 +208,10 @@ impl Waiting {
     pub fn drop_below(&mut self, (node, floor): RequestId) {
         let places = self.places.range((node, 0)..(node, floor)).map(|(_, place)| *place);
         Vec::from_iter(places).into_iter().for_each(|place| drop(self.remove(place)));
+    }
+
+    pub fn drop_one(&mut self, id: RequestId) {
+        self.places.get(&id).copied().into_iter().for_each(|place| drop(self.remove(place)));
     }
 
     pub fn remove(&mut self, place: u64) -> Job {

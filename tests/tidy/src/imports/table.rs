@@ -163,7 +163,7 @@ const NODE: &[ImportRule] = &[
             "replica",
         ],
     ),
-    ("shard", &["coordinator", "peer", "replica", "small_files", "suspension"]),
+    ("shard", &["coordinator", "peer", "pubsub", "replica", "small_files", "suspension"]),
     ("edge/access", &["remote", "config"]),
     ("edge/admission", &["backpressure", "coordinator"]),
     ("edge/stats", &["diagnosis"]),
@@ -276,6 +276,7 @@ const NODE: &[ImportRule] = &[
             "cluster",
             "coordinator",
             "edge/http",
+            "edge/redis",
         ],
     ),
     (
@@ -354,10 +355,11 @@ const PAGES: &[ImportRule] = &[
 const SHARD: &[ImportRule] = &[
     ("liveness", &["host"]),
     ("message", &[]),
-    ("host", &["message"]),
+    ("lookup", &[]),
+    ("host", &["lookup", "message"]),
     ("sender", &["host", "message"]),
-    ("leader", &["host", "message"]),
-    ("member", &["host", "leader", "liveness", "message", "sender"]),
+    ("leader", &["host", "lookup", "message"]),
+    ("member", &["host", "leader", "liveness", "lookup", "message", "sender"]),
 ];
 
 /// `kvasir-script`: limits and conversions at the bottom, a script's globals above them, and the

@@ -41,7 +41,7 @@ pub async fn prepare(
     let target = routes::fill("/v1/buckets/{bucket}", &[bucket.as_bytes()]);
     let found: BucketResponse =
         parse_reply(client, &client.send(&ApiRequest::get(&target)).await?)?;
-    let is_ready = found.declared && found.settings.mode == Mode::Redis;
+    let is_ready = found.declared && matches!(found.settings.mode, Mode::Redis | Mode::Serial);
     if !is_ready && (found.declared || !found.bucket.is_database()) {
         return Err(Failure::usage(
             format!("bucket `{bucket}` is not in `redis` mode; nothing was imported"),

@@ -6,7 +6,7 @@ use kvasir_core::version::SiblingSet;
 use super::scan::{CHUNK_BYTES, Scanner};
 use crate::coordinator::request::error::RequestError;
 use crate::coordinator::request::{GetRequest, Responders};
-use crate::coordinator::route;
+use crate::coordinator::route::{self, leader};
 use crate::replica::LocalError;
 use crate::replica::transfer::run_pass;
 
@@ -18,16 +18,6 @@ pub(super) struct ResolvedRow {
     pub responders: Option<Responders>,
 }
 
-/// The record of a collection in the mode `serial` has only a part of its value.
-fn serial_collection(bucket: &[u8]) -> RequestError {
-    let reason = format!(
-        "{} has a hash, set, sorted set or list in mode serial, which only the Redis port can \
-         read. A backup can name the other buckets with --bucket",
-        String::from_utf8_lossy(bucket)
-    );
-    RequestError::BadValue { reason }
-}
-
 impl Scanner<'_> {
     pub(super) async fn resolve(
         self,
@@ -35,11 +25,9 @@ impl Scanner<'_> {
         sent: Vec<SentRecord>,
         now_ms: u64,
     ) -> Result<ResolvedRow, RequestError> {
-        if self.request.values && key.shape.as_set().versioned_kind().is_some() {
-            let names = name::split(&self.request.bucket, &key.position.key);
-            return Err(serial_collection(&names.unwrap_or_default().0));
-        }
-        if !key.needs_read {
+        // The record of a collection in the mode `serial` has only a part of its value.
+        let needs_leader = self.request.values && key.shape.as_set().versioned_kind().is_some();
+        if !key.needs_read && !needs_leader {
             let set = self.sent_values(&key, sent, now_ms).await?;
             if set.is_some() || !self.request.values {
                 return Ok(ResolvedRow { key, set, responders: None });
@@ -79,7 +67,20 @@ impl Scanner<'_> {
             sloppy: Some(self.sloppy),
             deadline: self.request.deadline,
         };
-        let outcome = route::get(self.worker, request).await?;
+        let (worker, plan) = (self.worker, self.worker.plan(&request.bucket, &request.key)?);
+        let outcome = match plan.has_leader() {
+            // A backup must hold nothing that cannot be restored.
+            true if self.request.values => {
+                leader::get(worker, &plan, request.deadline, worker.collection_max_bytes).await?
+            }
+            true => {
+                let set =
+                    worker.read_majority(&request.bucket, &request.key, request.deadline).await?;
+                let key = MergedKey { shape: set.shape(), ..key };
+                return Ok(ResolvedRow { key, set: None, responders: None });
+            }
+            false => route::get(worker, request).await?,
+        };
         outcome.responders.confirm_absence(self.request.sloppy, outcome.replicas)?;
         let (set, values) = (outcome.set, self.request.values);
         if values && outcome.memory.bytes() > CHUNK_BYTES as usize {

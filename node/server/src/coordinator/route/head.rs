@@ -37,7 +37,7 @@ struct Description {
 pub(crate) async fn head(worker: &Worker, get: GetRequest) -> Result<HeadOutcome, RequestError> {
     let plan = &Rc::new(worker.plan(&get.bucket, &get.key)?);
     let whole = |read| HeadOutcome { read, omitted_bytes: None };
-    if !plan.owns() && plan.formed.ring.document().feature_level.has_10() {
+    if !plan.owns() && !plan.has_leader() && plan.formed.ring.document().feature_level.has_10() {
         let options = &plan.read_options(get.r, get.sloppy, get.deadline);
         let prior = Prior { needs_no_value: Some(&|_| true), ..Prior::default() };
         let is_large = match attempt(worker, plan, options, prior).await {

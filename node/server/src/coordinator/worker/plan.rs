@@ -108,15 +108,9 @@ impl Plan {
         }
     }
 
-    /// Fails if only a shard's leader may read and write the key.
-    pub(crate) fn check_leaderless(&self) -> Result<(), RequestError> {
-        match self.settings.mode {
-            Mode::Serial => Err(RequestError::BadValue {
-                reason: "the keys of a bucket in mode serial are served only by the Redis port"
-                    .into(),
-            }),
-            _ => Ok(()),
-        }
+    /// Whether only a shard's leader may read and write the key.
+    pub(crate) fn has_leader(&self) -> bool {
+        self.settings.mode == Mode::Serial
     }
 
     pub fn incarnation(&self) -> u64 {

@@ -14,14 +14,19 @@ use crate::coordinator::worker::plan::Plan;
 use crate::planted::{Bug, is_planted};
 use crate::replica::{HeldMemory, WriteContent, WriteIntent};
 
+/// Returns the request's TTL, or else the bucket's.
+pub(crate) fn ttl(plan: &Plan, request: &PutRequest) -> Option<Ttl> {
+    let ttl = request.ttl.or(plan.settings.ttl.map(|s| Ttl::Relative(s.saturating_mul(1_000))));
+    ttl.filter(|ttl| *ttl != Ttl::UNLIMITED)
+}
+
 /// Returns the content to write: a plain value, or the elements of a JSON-encoded collection.
 pub(crate) fn writes(
     worker: &Worker,
     plan: &Plan,
     request: &PutRequest,
 ) -> Result<WriteContent, RequestError> {
-    let ttl = request.ttl.or(plan.settings.ttl.map(|s| Ttl::Relative(s.saturating_mul(1_000))));
-    let ttl = ttl.filter(|ttl| *ttl != Ttl::UNLIMITED);
+    let ttl = ttl(plan, request);
     let (bytes, content_type) = (request.value.clone(), request.content_type.clone());
     if content_type.as_deref() != Some(json::MEDIA_TYPE) {
         return Ok(WriteContent::Single(Payload::Value { bytes, content_type }, ttl));

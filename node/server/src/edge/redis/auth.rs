@@ -2,6 +2,7 @@
 //! clients recognize.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kvasir_core::access::Rights;
@@ -127,16 +128,17 @@ impl ClientAuth {
         &self.remote.address
     }
 
+    pub fn identity(&self, access: &Access) -> Option<Arc<Authentication>> {
+        access.authenticate(self.credential.as_deref(), &self.remote).ok()
+    }
+
     /// Handles `ACL WHOAMI`.
     pub fn whoami(&self, access: &Access) -> RedisReply {
         if access.is_open() {
             return RedisReply::text(DEFAULT_USER);
         }
-        let identity = access.authenticate(self.credential.as_deref(), &self.remote);
-        identity.map_or_else(
-            |_| auth_required(),
-            |identity| RedisReply::text(identity.user.name.clone()),
-        )
+        self.identity(access)
+            .map_or_else(auth_required, |one| RedisReply::text(one.user.name.clone()))
     }
 }
 

@@ -209,7 +209,7 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 tokio::task::consume_budget().await;
                 continue;
             }
-            if let Some(blocked) = &self.session.blocked {
+            if let Some(blocked) = &mut self.session.blocked {
                 if is_drained {
                     blocked.cancel();
                 }
@@ -281,6 +281,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                     self.age.stop_watching();
                     self.command_started = None;
                     self.session.handle_pipeline(self.port, commands, &mut self.out).await;
+                    // What has arrived before these replies go out is part of the same pipeline.
+                    if self.session.follows_pipeline() && self.input.is_empty() && !self.input_ended
+                    {
+                        _ = poll_fn(|cx| Poll::Ready(self.poll_read(cx))).await;
+                    }
                 }
                 self.activity.record_bytes(self.out.unsent().max(self.reader.declared_bytes()));
                 if fault.is_none() && !self.session.should_close && self.may_push() {
@@ -412,6 +417,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
         let mut timer = lacks_memory.then(|| Box::pin(sleep(MEMORY_RETRY_INTERVAL)));
         let may_push = self.may_push();
         let progress = poll_fn(|cx| {
+            if self.session.client.is_killed(cx.waker()) {
+                return Poll::Ready(Err("CLIENT KILL has closed it"));
+            }
             let message =
                 self.session.subscriber.as_ref().map(|subscriber| subscriber.poll(cx, may_push));
             if message == Some(Poll::Ready(false)) {
@@ -425,12 +433,9 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             let is_due = (!progress && self.poll_idle_timer(cx))
                 || timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
             // Input comes first, since it may end with the client's leaving.
+            let Session { blocked, client, .. } = &mut self.session;
             let is_unblocked = !progress
-                && self
-                    .session
-                    .blocked
-                    .as_mut()
-                    .is_some_and(|blocked| self.input_ended || blocked.poll(cx));
+                && blocked.as_mut().is_some_and(|one| self.input_ended || one.poll(client, cx));
             match progress || is_unblocked || is_due || message == Some(Poll::Ready(true)) {
                 true => Poll::Ready(Ok(())),
                 false => Poll::Pending,
@@ -488,6 +493,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
             self.age.stop_watching();
             return Poll::Pending;
         }
+        self.poll_read(cx)
+    }
+
+    fn poll_read(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut stream = AgedReader(&mut self.stream, &mut self.age);
         let count = ready!(pin!(stream.read_buf(&mut self.input)).poll(cx))?;
         // Buffered commands count as old as the first of them.

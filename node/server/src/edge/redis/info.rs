@@ -21,7 +21,8 @@ pub const REDIS_VERSION: &str = kvasir_script::REDIS_VERSION;
 #[derive(Debug, Clone)]
 pub struct ServerInfo {
     pub node: String,
-    pub port: String,
+    /// That of its Redis port.
+    pub address: String,
     /// When the Redis port started.
     pub started: Instant,
     /// Returns the current and peak resident memory of the process.
@@ -30,8 +31,12 @@ pub struct ServerInfo {
 
 impl ServerInfo {
     pub fn new(node: NodeId, address: &str, resident_memory: fn() -> Option<(u64, u64)>) -> Self {
-        let port = address.rsplit(':').next().unwrap_or_default().to_string();
-        Self { node: node.to_string(), port, started: Instant::now(), resident_memory }
+        Self {
+            node: node.to_string(),
+            address: address.to_string(),
+            started: Instant::now(),
+            resident_memory,
+        }
     }
 }
 
@@ -66,13 +71,20 @@ pub fn names_keyspace(args: &[Bytes]) -> bool {
     args.iter().any(|word| word.eq_ignore_ascii_case(b"keyspace"))
 }
 
+/// What `INFO` says that can change.
+pub struct State {
+    pub keyspace: Option<String>,
+    pub is_loading: bool,
+    /// Whether the selected database has the mode `serial`.
+    pub is_serial: bool,
+}
+
 /// Builds the reply to `INFO`. Every section except the keyspace describes only this node. An
 /// unknown keyspace is left out, or refused if it was asked for by name.
 pub fn info(
     server_info: &ServerInfo,
     stats: &RedisStats,
-    keyspace: Option<String>,
-    is_loading: bool,
+    State { keyspace, is_loading, is_serial }: State,
     requested: &[Bytes],
 ) -> RedisReply {
     if keyspace.is_none() && names_keyspace(requested) {
@@ -85,7 +97,7 @@ pub fn info(
         ("Clients", &|| {
             format!("connected_clients:{connections}\r\nblocked_clients:{blocked}\r\n")
         }),
-        ("Memory", &|| memory(server_info)),
+        ("Memory", &|| memory(server_info, is_serial)),
         ("Persistence", &|| format!("loading:{}\r\naof_enabled:1\r\n", u8::from(is_loading))),
         ("Stats", &|| statistics(stats)),
         ("Replication", &|| "role:master\r\nconnected_slaves:0\r\n".to_string()),
@@ -108,15 +120,15 @@ fn server(server_info: &ServerInfo) -> String {
         std::env::consts::OS,
         std::process::id(),
         server_info.node.replace('-', ""),
-        server_info.port,
+        server_info.address.rsplit(':').next().unwrap_or_default(),
         seconds / 86_400,
     )
 }
 
-/// Builds the memory section. Keys are on disk, so there is no memory limit or eviction. The policy
-/// is reported as `none`, because on `noeviction` Symfony's cache enables tags. Invalidating those
-/// needs a multi-key script, which Kvasir refuses and Symfony does not report.
-fn memory(server_info: &ServerInfo) -> String {
+/// Builds the memory section. Keys are on disk, so there is no memory limit or eviction. The mode
+/// `redis` reports the policy as `none`, because on `noeviction` Symfony's cache enables tags.
+/// Invalidating those needs a multi-key script, whose refusal Symfony does not report.
+fn memory(server_info: &ServerInfo, is_serial: bool) -> String {
     let used = (server_info.resident_memory)().map(|(current, peak)| {
         [("used_memory", current), ("used_memory_rss", current), ("used_memory_peak", peak)]
     });
@@ -124,7 +136,8 @@ fn memory(server_info: &ServerInfo) -> String {
         format!("{name}:{bytes}\r\n{name}_human:{:.2}M\r\n", bytes as f64 / f64::from(1 << 20))
     };
     used.into_iter().flatten().map(line).collect::<String>()
-        + "maxmemory:0\r\nmaxmemory_human:0B\r\nmaxmemory_policy:none\r\n"
+        + "maxmemory:0\r\nmaxmemory_human:0B\r\nmaxmemory_policy:"
+        + if is_serial { "noeviction\r\n" } else { "none\r\n" }
 }
 
 fn statistics(stats: &RedisStats) -> String {

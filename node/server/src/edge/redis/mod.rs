@@ -13,10 +13,12 @@
 //! - `script` and `watch` build atomic transactions, and [`lua`] runs scripts for the coordinator.
 //! - [`info`] describes the server, [`scan`] iterates over keys, and `rename` copies and moves
 //!   them.
+//! - [`clients`] knows the node's connections, for `CLIENT`.
 //! - `failure` formats errors, and [`refusals`] counts those that client libraries may hide.
 
 pub mod auth;
 pub mod batching;
+pub mod clients;
 pub mod codec;
 mod collection;
 pub mod command;

@@ -63,10 +63,17 @@ fn reason(reply: &str) -> Option<&'static str> {
     }
 }
 
+/// Whether a client asks this of every server as it connects, and carries on without. A standalone
+/// Redis refuses `SENTINEL` and `CLIENT MAINT_NOTIFICATIONS` too.
+fn is_probe(name: &[u8], reply: &str) -> bool {
+    name.eq_ignore_ascii_case(b"sentinel")
+        || (name.eq_ignore_ascii_case(b"client") && reply.contains("unknown subcommand"))
+}
+
 impl Refusals {
     /// Counts the error reply to a command if it is a refusal.
     pub fn record(&self, name: &[u8], reply: &str) {
-        let Some(reason) = reason(reply) else { return };
+        let Some(reason) = reason(reply).filter(|_| !is_probe(name, reply)) else { return };
         let known =
             table::find(name).map(|command| command.name).or_else(|| unsupported::name(name));
         let command = known.unwrap_or(UNKNOWN);
@@ -116,6 +123,18 @@ impl Refusals {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn optional_handshakes_are_not_counted() {
+        let refusals = Refusals::default();
+        refusals.record(b"CLIENT", "ERR unknown subcommand 'MAINT_NOTIFICATIONS'. Try CLIENT INFO");
+        refusals.record(b"SENTINEL", "ERR unknown command 'SENTINEL'");
+        refusals.record(b"CLIENT", "ERR CLIENT TRACKING is not supported");
+        assert_eq!(
+            refusals.totals(),
+            [(("client", "unsupported"), 1), ((UNKNOWN, "unsupported"), 0)]
+        );
+    }
 
     #[test]
     fn refusals_are_logged_once_a_minute_for_each_command() {

@@ -1,5 +1,5 @@
-//! Commands on all keys of a database: SCAN, KEYS, DBSIZE, INFO keyspace and FLUSHDB, built on the
-//! coordinator's listings and counts.
+//! Commands on all keys of a database: SCAN, KEYS, RANDOMKEY, DBSIZE, INFO keyspace and FLUSHDB,
+//! built on the coordinator's listings and counts.
 //!
 //! A cursor is the leading bits of the hash at which the next page starts, so it never expires and
 //! is valid on every node.
@@ -7,13 +7,14 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvasir_commands::{CURSOR_SHIFT, ScanStep};
 use kvasir_core::usage::UsageQuery;
 use tokio::time::{Instant, timeout_at};
 
 use super::codec::RedisReply;
-use super::command::{integer, syntax_error};
+use super::collection::seed;
+use super::command::syntax_error;
 use super::failure::CommandFailure;
-use super::keys::type_name;
 use super::run::{RedisPort, bucket_name};
 use crate::coordinator::clear::{ClearError, PAGE_KEYS};
 use crate::coordinator::{ListPage, ListRequest, ListedKey};
@@ -26,9 +27,6 @@ use kvasir_core::glob::{Matcher, literal_prefix};
 /// Limits on the number and total size of the keys that KEYS returns.
 const KEYS_REPLY_MAX: usize = 100_000;
 const KEYS_REPLY_MAX_BYTES: usize = 16 << 20;
-/// Low hash bits that a cursor omits. Cursors must stay below 2^53, because JavaScript clients keep
-/// them in a float and PHP clients in a signed integer.
-const CURSOR_SHIFT: u32 = 11;
 /// Time limit for a page, so that scanning many tombstones does not make clients time out.
 const PAGE_TIME: Duration = Duration::from_millis(100);
 /// A page usually takes no longer, including its round trips.
@@ -109,31 +107,13 @@ impl RedisPort {
 
     /// SCAN: returns a page of keys and the next cursor.
     pub async fn scan(&self, database: u8, args: &[Bytes]) -> Result<RedisReply, RedisReply> {
-        let syntax = || RedisReply::Error("ERR syntax error".to_string());
-        let cursor = std::str::from_utf8(&args[1]).ok().and_then(|text| text.parse::<u64>().ok());
-        let cursor = cursor.ok_or_else(|| RedisReply::Error("ERR invalid cursor".to_string()))?;
-        let (mut pattern, mut count, mut type_filter) = (Bytes::from_static(b"*"), 10, None);
-        for option in args[2..].chunks(2) {
-            let [word, value] = option else { return Err(syntax()) };
-            match &word.to_ascii_uppercase()[..] {
-                b"MATCH" => pattern = value.clone(),
-                b"COUNT" => {
-                    count = usize::try_from(integer(value)?)
-                        .ok()
-                        .filter(|n| *n > 0)
-                        .ok_or_else(syntax)?
-                }
-                b"TYPE" => type_filter = Some(value.to_ascii_lowercase()),
-                _ => return Err(syntax()),
-            }
-        }
-        let from = cursor.checked_mul(1 << CURSOR_SHIFT);
-        let from = from.ok_or_else(|| RedisReply::Error("ERR invalid cursor".to_owned()))?;
-        let bucket = match &args[1][..] {
-            b"0" => self.prepare_listing(database).await?,
+        let step = ScanStep::parse(args).map_err(|line| RedisReply::Error(line.to_string()))?;
+        let (pattern, count, from) = (&step.pattern, step.count, step.cursor << CURSOR_SHIFT);
+        let bucket = match step.cursor {
+            0 => self.prepare_listing(database).await?,
             _ => self.prepare(database).await?,
         };
-        let prefix = literal_prefix(&pattern);
+        let prefix = literal_prefix(pattern);
         let wait_left = &mut (self.timeout / 2);
         let mut page = self.page(&bucket, (from, None, &prefix), count, wait_left).await?;
         // Extend the page until its cursor differs from the request's, or the scan would loop.
@@ -144,18 +124,34 @@ impl RedisPort {
             page = ListPage { keys: page.keys, ..more };
         }
         let matches_type = |listed: &ListedKey| {
-            let key_type = || type_name(listed.shape.kind(page.now_ms));
-            type_filter.as_ref().is_none_or(|type_filter| type_filter == key_type().as_bytes())
+            listed.shape.kind(page.now_ms).is_none_or(|kind| step.accepts(kind))
         };
         let mut matcher = Matcher::default();
         let keys = page
             .keys
             .into_iter()
-            .filter(|listed| matcher.is_match(&pattern, &listed.key) && matches_type(listed));
+            .filter(|listed| matcher.is_match(pattern, &listed.key) && matches_type(listed));
         let keys = keys.map(|listed| RedisReply::Bytes(listed.key)).collect();
         matcher.finish()?;
         let next = (page.next_hash.unwrap_or(0) >> CURSOR_SHIFT).to_string();
         Ok(RedisReply::List(vec![RedisReply::text(next), RedisReply::List(keys)]))
+    }
+
+    /// RANDOMKEY: returns the first key after a random hash, or else the first of all.
+    pub async fn random_key(&self, database: u8) -> Result<RedisReply, RedisReply> {
+        let (bucket, wait_left) = (self.prepare_listing(database).await?, &mut (self.timeout / 2));
+        for start in [seed(self.now_ms()), 0] {
+            let mut next = Some(start);
+            while let Some(from) = next {
+                let mut page =
+                    self.page(&bucket, (from, None, &Bytes::new()), 1, wait_left).await?;
+                if let Some(listed) = page.keys.pop() {
+                    return Ok(RedisReply::Bytes(listed.key));
+                }
+                next = page.next_hash;
+            }
+        }
+        Ok(RedisReply::Null)
     }
 
     /// The timeout is a deadline for all pages together, which the time that they would take alone

@@ -26,13 +26,12 @@ use crate::remote::RemoteClient;
 pub struct Server {
     port: RedisPort,
     limits: ConnectionLimits,
-    next_id: Cell<u64>,
     open_connections: Cell<u64>,
 }
 
 impl Server {
     pub fn new(port: RedisPort, limits: ConnectionLimits) -> Rc<Self> {
-        Rc::new(Self { port, limits, next_id: Cell::new(1), open_connections: Cell::new(0) })
+        Rc::new(Self { port, limits, open_connections: Cell::new(0) })
     }
 
     /// Serves until `drain` turns true, then waits up to `grace` for commands in flight. Must run
@@ -92,8 +91,7 @@ impl Server {
         self.open_connections.set(self.open_connections.get() + 1);
         stats.connections.fetch_add(1, Relaxed);
         stats.accepted.fetch_add(1, Relaxed);
-        let id = self.next_id.replace(self.next_id.get() + 1);
-        let session = Session::new(id, remote.clone());
+        let session = Session::new(&self.port, remote.clone());
         let mut connection = Connection::new(&self.port, self.limits, stream, session);
         let slot = |is_busy| migrator.as_ref().filter(|_| is_busy)?.reserve_slot();
         while let Some(slot) = log_end(connection.run(drain.clone(), slot).await)

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use kvasir_core::redis::{KeyOp, OpResult};
 use tokio::time::Instant;
 
+use super::clients::Clients;
 use super::codec::RedisReply;
 use super::command::CommandPlan;
 use super::refusals::Refusals;
@@ -37,12 +38,16 @@ pub struct RedisStats {
     pub requests: Arc<RequestStats>,
     pub pubsub: Arc<PubSubStats>,
     pub refusals: Refusals,
+    pub clients: Arc<Clients>,
     problems: [AtomicU64; ERROR_CODES.len()],
     pub connections: AtomicU64,
     /// Connections that another worker serves than the one that accepted them.
     pub migrated: AtomicU64,
     /// Connections in a blocking pop.
     pub blocked: AtomicU64,
+    /// Those in the mode `serial` whose items went back, and whose items may be lost.
+    pub pops_undone: AtomicU64,
+    pub pops_lost: AtomicU64,
     pub accepted: AtomicU64,
     /// Reads of existing and of missing keys.
     pub hits: AtomicU64,
@@ -57,8 +62,9 @@ pub struct RedisStats {
 }
 
 impl RedisStats {
-    pub fn new(requests: Arc<RequestStats>) -> Self {
-        Self { requests, ..Self::default() }
+    /// `boot_nonce` is random.
+    pub fn new(requests: Arc<RequestStats>, boot_nonce: u64) -> Self {
+        Self { requests, clients: Arc::new(Clients::new(boot_nonce)), ..Self::default() }
     }
 
     /// Failed commands by error code.
@@ -186,6 +192,7 @@ pub(super) fn key_operation(command: &CommandPlan) -> Operation {
 pub(super) fn session_operation(name: &[u8]) -> Operation {
     let named = [
         ("scan", Operation::List),
+        ("randomkey", Operation::List),
         ("keys", Operation::ListStream),
         ("dbsize", Operation::ListStream),
         ("copy", Operation::Put),

@@ -88,6 +88,7 @@ macro_rules! commands {
 const PAIRS: KeyPositions = KeyPositions::Fixed(1, -1, 2);
 const ALL_BUT_LAST: KeyPositions = KeyPositions::Fixed(1, -2, 1);
 const TWO: KeyPositions = KeyPositions::Fixed(1, 2, 1);
+const ALL_BUT_FIRST: KeyPositions = KeyPositions::Fixed(2, -1, 1);
 const SECOND: KeyPositions = KeyPositions::Fixed(2, 2, 1);
 const COUNTED: KeyPositions = KeyPositions::Counted(1);
 const DECLARED: KeyPositions = KeyPositions::Counted(2);
@@ -97,6 +98,11 @@ commands! {
     "acl" -2 "" NONE Run::Session;
     "append" 3 "write" ONE Run::Keys(keys::append);
     "auth" -2 "" NONE Run::Session;
+    "bitcount" -2 "readonly" ONE Run::Serial;
+    "bitfield" -2 "write" ONE Run::Serial;
+    "bitfield_ro" -2 "readonly" ONE Run::Serial;
+    "bitop" -4 "write" ALL_BUT_FIRST Run::Serial;
+    "bitpos" -3 "readonly" ONE Run::Serial;
     "blmove" 6 "write" TWO Run::Serial;
     "blmpop" -5 "write" DECLARED Run::Pop(pop::blmpop);
     "blpop" -3 "write" ALL_BUT_LAST Run::Pop(pop::blpop);
@@ -129,6 +135,7 @@ commands! {
     "flushdb" -1 "write" NONE Run::Session;
     "function" -2 "" NONE Run::Session;
     "get" 2 "readonly" ONE Run::Keys(keys::get);
+    "getbit" 3 "readonly" ONE Run::Serial;
     "getdel" 2 "write" ONE Run::Keys(keys::getdel);
     "getex" -2 "write" ONE Run::Keys(keys::getex);
     "getrange" 4 "readonly" ONE Run::Keys(keys::getrange);
@@ -156,6 +163,7 @@ commands! {
     "info" -1 "" NONE Run::Session;
     "keys" 2 "readonly" NONE Run::Session;
     "latency" -2 "" NONE Run::Session;
+    "lcs" -3 "readonly" TWO Run::Serial;
     "lindex" 3 "readonly" ONE Run::Keys(list::lindex);
     "linsert" 5 "write" ONE Run::Keys(list::linsert);
     "llen" 2 "readonly" ONE Run::Keys(list::llen);
@@ -189,11 +197,13 @@ commands! {
     "pubsub" -2 "pubsub" NONE Run::Session;
     "punsubscribe" -1 "pubsub" NONE Run::Session;
     "quit" -1 "" NONE Run::Session;
+    "randomkey" 1 "readonly" NONE Run::Session;
     "readonly" 1 "" NONE Run::Session;
     "readwrite" 1 "" NONE Run::Session;
     "rename" 3 "write" TWO Run::Session;
     "renamenx" 3 "write" TWO Run::Session;
     "reset" 1 "" NONE Run::Session;
+    "role" 1 "" NONE Run::Session;
     "rpop" -2 "write" ONE Run::Keys(list::rpop);
     "rpoplpush" 3 "write" TWO Run::Keys(list::rpoplpush);
     "rpush" -3 "write" ONE Run::Keys(list::rpush);
@@ -206,6 +216,7 @@ commands! {
     "sdiffstore" -3 "write" ALL Run::Serial;
     "select" 2 "" NONE Run::Session;
     "set" -3 "write" ONE Run::Keys(keys::set);
+    "setbit" 4 "write" ONE Run::Serial;
     "setex" 4 "write" ONE Run::Keys(keys::setex);
     "setnx" 3 "write" ONE Run::Keys(keys::setnx);
     "setrange" 4 "write" ONE Run::Keys(keys::setrange);
@@ -235,6 +246,7 @@ commands! {
     "unlink" -2 "write" ALL Run::Keys(keys::del);
     "unsubscribe" -1 "pubsub" NONE Run::Session;
     "unwatch" 1 "" NONE Run::Session;
+    "wait" 3 "" NONE Run::Session;
     "watch" -2 "" ALL Run::Session;
     "zadd" -4 "write" ONE Run::Keys(sorted_set::zadd);
     "zcard" 2 "readonly" ONE Run::Keys(sorted_set::zcard);
@@ -288,7 +300,7 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
 
 /// Whether a command of this name may wait for an item.
 pub(super) fn is_blocking(name: &[u8]) -> bool {
-    matches!(name, [b'b' | b'B', ..])
+    matches!(name, [b'b' | b'B', second, ..] if !matches!(second, b'i' | b'I'))
         && find(name).is_some_and(|command| matches!(command.run, Run::Pop(_) | Run::Serial))
 }
 

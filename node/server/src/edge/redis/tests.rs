@@ -273,7 +273,8 @@ struct TestClient {
 
 impl TestClient {
     fn new(rules: Option<AccessRules>) -> Self {
-        Self { port: port(rules), session: Session::new(1, RemoteClient::new("127.0.0.1:7")) }
+        let port = port(rules);
+        Self { session: Session::new(&port, RemoteClient::new("127.0.0.1:7")), port }
     }
 
     /// Sends a pipeline of commands separated by `; `, and returns the replies.
@@ -510,9 +511,9 @@ fn auth_honors_token_revocation_and_certificates() {
             .await;
         let remote = RemoteClient::new("10.0.0.1:7");
         remote.set_identity(PeerIdentity { names: vec!["kvasir:user:shop".into()] });
-        client.session = Session::new(2, remote);
+        client.session = Session::new(&client.port, remote);
         client.expect_replies(&[("ACL WHOAMI", "$4\r\nshop"), ("GET a", "$-1")]).await;
-        client.session = Session::new(3, RemoteClient::new("10.0.0.1:7"));
+        client.session = Session::new(&client.port, RemoteClient::new("10.0.0.1:7"));
         let exposed = client.send("AUTH kv1.shop.new").await;
         assert!(exposed.starts_with("-WRONGPASS") && exposed.contains("new token"), "{exposed}");
     });

@@ -12,13 +12,16 @@ const NO_MULTI_KEY: &str = "the mode redis has no atomic multi-key operations. t
 /// Groups of commands, and why they are refused.
 const GROUPS: &[(&str, &str)] = &[
     (
-        "pfadd pfcount pfmerge pfdebug pfselftest setbit getbit bitcount bitop bitpos bitfield bitfield_ro",
-        "Kvasir has no bitmaps or HyperLogLog. try: a set, or separate counters",
+        "pfadd pfcount pfmerge pfdebug pfselftest",
+        "Kvasir has no HyperLogLog. try: a set, or a bitmap",
+    ),
+    (
+        "setbit getbit bitcount bitop bitpos bitfield bitfield_ro",
+        "the mode redis has no bitmaps. try: a database of mode serial",
     ),
     (
         "blmove brpoplpush",
-        "Kvasir cannot wait for an item and move it. try: BLPOP, a sorted set with a visibility \
-         timeout, or LMOVE in a database of mode serial",
+        "the mode redis cannot wait for an item and move it. try: a database of mode serial",
     ),
     (
         "xadd xread xreadgroup xrange xrevrange xlen xdel xack xgroup xtrim xclaim xautoclaim xpending xinfo xsetid",
@@ -38,23 +41,20 @@ const GROUPS: &[(&str, &str)] = &[
         "hexpire hpexpire hexpireat hpexpireat hexpiretime hpexpiretime httl hpttl hpersist hgetex hsetex",
         "a TTL belongs to a whole key. try: EXPIRE, with a key for each field",
     ),
-    (
-        "fcall fcall_ro function",
-        "Kvasir has no function libraries. try: EVAL with a script on one key",
-    ),
+    ("fcall fcall_ro function", "Kvasir has no function libraries. try: EVAL with a script"),
     (
         "ssubscribe sunsubscribe spublish",
         "sharded Pub/Sub belongs to Redis Cluster. try: SUBSCRIBE and PUBLISH, which reach only nodes with subscribers",
     ),
     (
         "move smove sinterstore sunionstore sdiffstore zdiffstore zinterstore zunionstore \
-         zrangestore",
+         zrangestore lcs",
         NO_MULTI_KEY,
     ),
-    ("swapdb lcs", "Kvasir has no such command. try: read and write the keys separately"),
+    ("swapdb", "Kvasir cannot exchange databases. try: MOVE or RENAME in a script"),
     (
-        "wait waitaof role replicaof slaveof failover psync sync replconf asking migrate",
-        "replication is leaderless, and a write is acknowledged once enough replicas have stored \
+        "wait waitaof replicaof slaveof failover psync sync replconf asking migrate",
+        "Kvasir replicates by itself, and acknowledges a write once enough replicas have stored \
          it. try: `kvasir status` for the state of the cluster",
     ),
     (
@@ -63,7 +63,7 @@ const GROUPS: &[(&str, &str)] = &[
          try: `kvasir import redis://HOST/DB` to copy from a running Redis, or `kvasir backup`",
     ),
     (
-        "acl debug lolwut monitor randomkey shutdown",
+        "acl debug lolwut monitor shutdown",
         "it depends on Redis server internals. try: the node's metrics and admin API",
     ),
 ];

@@ -5,6 +5,7 @@ use std::rc::Rc;
 
 use bytes::Bytes;
 use kvasir_commands::Scripts;
+use kvasir_core::id::NodeId;
 use kvasir_core::version::{Ballot, BatchInfo, Position};
 use kvasir_journal::effects::SenderId;
 use kvasir_journal::{Journal, Standing, Write};
@@ -85,9 +86,26 @@ impl Host for NodeHost {
         &self.scripts
     }
 
+    fn cursor(&self, key: &Key) -> u64 {
+        cursor(&key.name)
+    }
+
+    fn receivers(&self, _: &Bytes) -> Option<u64> {
+        Some(0)
+    }
+
+    fn is_connected(&self, _: NodeId) -> bool {
+        true
+    }
+
     fn check_store(&self, _: &Key, _: u64) -> Result<(), Refusal> {
         Ok(())
     }
+}
+
+/// Several keys share each cursor.
+pub fn cursor(name: &[u8]) -> u64 {
+    name.iter().map(|byte| u64::from(*byte)).sum::<u64>() % 7
 }
 
 pub fn position(journal: &[u8]) -> Position {

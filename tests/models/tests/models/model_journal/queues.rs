@@ -101,6 +101,7 @@ pub fn lines(text: &str) -> Vec<Vec<String>> {
 
 pub fn request(commands: Vec<Vec<String>>) -> RequestBuilder {
     let mut request = RequestBuilder::new(false);
+    request.grant(0, true, true);
     for words in commands {
         let words = Vec::from_iter(words.into_iter().map(Bytes::from));
         request.command(0, find(&words[0]).unwrap(), &words);

@@ -25,6 +25,11 @@ impl MetricsPage {
                 "Requests that wait at the leader, for a key or for room in the journal.",
                 leading.waiting_requests,
             ),
+            (
+                "blocked_requests",
+                "Blocking commands of all nodes that wait at the leader for an element.",
+                leading.blocked_requests,
+            ),
         ] {
             self.gauge(&format!("journal_{name}"), help, value as f64);
         }

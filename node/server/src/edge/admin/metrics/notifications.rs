@@ -27,12 +27,12 @@ impl MetricsPage {
             (
                 "redis_pops_undone_total",
                 "Blocking pops whose client had left, and whose items went back.",
-                &coordination.pops_undone,
+                &AtomicU64::new(read(&coordination.pops_undone) + read(&redis.pops_undone)),
             ),
             (
                 "redis_pops_lost_total",
                 "Blocking pops whose items may be lost.",
-                &coordination.pops_lost,
+                &AtomicU64::new(read(&coordination.pops_lost) + read(&redis.pops_lost)),
             ),
             (
                 "pubsub_published_total",

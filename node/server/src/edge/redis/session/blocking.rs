@@ -12,6 +12,7 @@ use kvasir_core::access::Rights;
 use kvasir_core::redis::CommandError;
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::super::clients::{Client, Unblock};
 use super::super::codec::RedisReply;
 use super::super::failure::CommandFailure;
 use super::super::output::error_reply;
@@ -19,6 +20,7 @@ use super::super::pop::{self, MultiPop};
 use super::super::reply_buffer::ReplyBuffer;
 use super::super::run::RedisPort;
 use super::super::stats::{PipelineStats, RedisStats};
+use super::leader_wait::LeaderWait;
 use super::{Session, error};
 use crate::coordinator::{PendingPop, PopOutcome, PopRequest, RequestError, WaitEnd};
 use crate::edge::budget::BudgetReservation;
@@ -27,19 +29,38 @@ use crate::edge::stats::Operation;
 const TOO_MANY_WAITERS: &str = "TRYAGAIN nothing was stored: this node has reached its limit of \
      blocked clients or keys. try: spread the clients over more nodes";
 
+pub(super) enum Wait {
+    Owners { pending: PendingPop, is_nested: bool },
+    Leader(LeaderWait),
+}
+
+/// Why a wait is being ended.
+#[derive(Clone, Copy, PartialEq)]
+enum Ending {
+    Asked(Unblock),
+    NodeStops,
+}
+
 /// A blocking pop in progress.
 pub struct Blocked {
     name: &'static str,
-    is_nested: bool,
-    pending: PendingPop,
+    wait: Wait,
     started: Instant,
     timer: Option<Pin<Box<Sleep>>>,
+    ending: Option<Ending>,
     is_done: bool,
     _keys: BudgetReservation,
     _counted: BlockedGauge,
 }
 
-struct BlockedGauge(Arc<RedisStats>);
+pub(super) struct BlockedGauge(Arc<RedisStats>);
+
+impl BlockedGauge {
+    pub fn new(stats: Arc<RedisStats>) -> Self {
+        stats.blocked.fetch_add(1, Relaxed);
+        Self(stats)
+    }
+}
 
 impl Drop for BlockedGauge {
     fn drop(&mut self) {
@@ -49,18 +70,34 @@ impl Drop for BlockedGauge {
 
 impl Blocked {
     /// Returns whether [`Session::unblock`] is due.
-    pub fn poll(&mut self, cx: &mut Context<'_>) -> bool {
-        if self.timer.take_if(|timer| timer.as_mut().poll(cx).is_ready()).is_some() {
-            self.pending.end(WaitEnd::Timeout);
+    pub fn poll(&mut self, client: &Client, cx: &mut Context<'_>) -> bool {
+        let is_over = self.timer.take_if(|timer| timer.as_mut().poll(cx).is_ready()).is_some();
+        let asked = client.details().unblock.take();
+        if let Some(how) = asked.or(is_over.then_some(Unblock::Timeout)) {
+            self.end(Ending::Asked(how));
         }
-        self.is_done = self.pending.is_done(cx.waker());
+        self.is_done = match &mut self.wait {
+            Wait::Owners { pending, .. } => pending.is_done(cx.waker()),
+            Wait::Leader(wait) => wait.is_done(cx),
+        };
         self.is_done
     }
 
     /// Closes the connection without a reply, unless a pop under way finds an item. Clients do not
     /// expect a null before their timeout, but they do reconnect.
-    pub fn cancel(&self) {
-        self.pending.end(WaitEnd::Cancel);
+    pub fn cancel(&mut self) {
+        self.end(Ending::NodeStops);
+    }
+
+    fn end(&mut self, ending: Ending) {
+        self.ending.get_or_insert(ending);
+        match &mut self.wait {
+            Wait::Owners { pending, .. } if ending == Ending::NodeStops => {
+                pending.end(WaitEnd::Cancel)
+            }
+            Wait::Owners { pending, .. } => pending.end(WaitEnd::Timeout),
+            Wait::Leader(wait) => wait.withdraw(),
+        }
     }
 }
 
@@ -77,7 +114,7 @@ impl Session {
         stats.received(operation, args);
         let reply = match pop.timeout {
             None => self.pop_first(port, pop).await,
-            Some(timeout) => match self.block(port, (name, pop), timeout).await {
+            Some(timeout) => match self.begin_pop(port, (name, pop), timeout).await {
                 Ok(()) => return,
                 Err(reply) => reply,
             },
@@ -101,7 +138,7 @@ impl Session {
         RedisReply::NullArray
     }
 
-    async fn block(
+    async fn begin_pop(
         &mut self,
         port: &RedisPort,
         (name, pop): (&'static str, &MultiPop),
@@ -121,44 +158,78 @@ impl Session {
             Err(RequestError::Overloaded { .. }) => return Err(error(TOO_MANY_WAITERS)),
             pending => pending?,
         };
-        port.stats.blocked.fetch_add(1, Relaxed);
+        self.block(
+            port,
+            (name, Wait::Owners { pending, is_nested: pop.is_nested }),
+            timeout,
+            reserved,
+        );
+        Ok(())
+    }
+
+    pub(super) fn block(
+        &mut self,
+        port: &RedisPort,
+        (name, wait): (&'static str, Wait),
+        timeout: Duration,
+        reserved: BudgetReservation,
+    ) {
+        self.client.details().is_blocked = true;
         self.blocked = Some(Blocked {
             name,
-            is_nested: pop.is_nested,
-            pending,
+            wait,
             started: Instant::now(),
             timer: (!timeout.is_zero()).then(|| Box::pin(sleep(timeout))),
+            ending: None,
             is_done: false,
             _keys: reserved,
-            _counted: BlockedGauge(port.stats.clone()),
+            _counted: BlockedGauge::new(port.stats.clone()),
         });
-        Ok(())
+    }
+
+    /// Returns the reply to a pop that has ended, or `None` if it has found nothing.
+    fn end_pop(
+        &self,
+        port: &RedisPort,
+        pending: PendingPop,
+        is_nested: bool,
+    ) -> Option<RedisReply> {
+        Some(match pending.into_outcome() {
+            PopOutcome::Items(items) => pop::reply(items.key.1, items.result.output, is_nested),
+            PopOutcome::TimedOut | PopOutcome::Cancelled => return None,
+            PopOutcome::WrongType => error_reply(CommandError::WrongType),
+            PopOutcome::Failed(failure) => match port.check_unlocked(self.database) {
+                Err(loading) if !failure.may_be_stored() => loading,
+                _ => failure.into(),
+            },
+        })
     }
 
     /// Replies to the blocking pop if it has ended.
     pub fn unblock(&mut self, port: &RedisPort, out: &mut ReplyBuffer) {
         let Some(blocked) = self.blocked.take_if(|blocked| blocked.is_done) else { return };
+        let mut details = self.client.details();
+        (details.is_blocked, details.unblock) = (false, None);
+        drop(details);
+        self.retries.end_pipeline();
         // The client may have lost its rights while it waited. Its items then go back.
         let access = (self.database, Rights::READ | Rights::WRITE);
         let authorized = match port.access.is_open() {
             true => Ok(()),
             false => self.client_auth.authorize(&port.access, blocked.name, access),
         };
-        let reply = match authorized.map(|()| blocked.pending.into_outcome()) {
-            Ok(PopOutcome::Items(items)) => {
-                pop::reply(items.key.1, items.result.output, blocked.is_nested)
+        let found = match (authorized, blocked.wait) {
+            (Err(denial), _) => Some(denial),
+            (_, Wait::Owners { pending, is_nested }) => self.end_pop(port, pending, is_nested),
+            (_, Wait::Leader(wait)) => self.end_wait(port, wait),
+        };
+        let reply = match (found, blocked.ending) {
+            (Some(reply), _) => reply,
+            (None, Some(Ending::Asked(Unblock::Timeout))) => RedisReply::NullArray,
+            (None, Some(Ending::Asked(Unblock::Error))) => {
+                error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
             }
-            Ok(PopOutcome::TimedOut) => RedisReply::NullArray,
-            Ok(PopOutcome::WrongType) => error_reply(CommandError::WrongType),
-            Ok(PopOutcome::Failed(failure)) => match port.check_unlocked(self.database) {
-                Err(loading) if !failure.may_be_stored() => loading,
-                _ => failure.into(),
-            },
-            Ok(PopOutcome::Cancelled) => {
-                self.should_close = true;
-                return;
-            }
-            Err(denial) => denial,
+            (None, Some(Ending::NodeStops) | None) => return self.should_close = true,
         };
         let stats = &mut PipelineStats::start(&port.stats, 1);
         stats.started = blocked.started;

@@ -4,9 +4,13 @@
 //! `SCAN` or `RENAME`.
 
 mod blocking;
+mod client;
+mod commands;
 mod exec;
+mod leader_wait;
 mod loading;
 mod pubsub;
+mod retries;
 mod serial;
 mod serial_call;
 mod settings;
@@ -15,25 +19,26 @@ mod slow_log;
 mod transaction;
 
 use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvasir_core::access::Rights;
-use kvasir_core::ring::DATABASES;
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::auth::{ClientAuth, required_rights};
+use super::clients::Registration;
 use super::codec::{FREE_ARGUMENTS, RedisReply};
-use super::command::{CommandPlan, command_too_long, database};
+use super::command::{CommandPlan, command_too_long};
 use super::pop::MultiPop;
-use super::rename::Transfer;
 use super::reply_buffer::ReplyBuffer;
 use super::run::RedisPort;
 use super::script::QueuedScripts;
 use super::stats::{PipelineStats, key_operation, session_operation};
 use super::table::{Command, Run, find};
 use super::watch::{FailedWatches, Watch};
-use super::{info, reply_limits, unsupported};
+use super::{reply_limits, unsupported};
 use crate::edge::budget::BudgetReservation;
 use crate::edge::stats::Operation;
 use crate::planted::{Bug, is_planted};
@@ -41,6 +46,7 @@ use crate::pubsub::{PublishReceipt, Subscriber};
 use crate::remote::RemoteClient;
 use crate::time_slice::pause;
 use blocking::Blocked;
+use retries::Retries;
 use serial_call::SerialCall;
 
 pub use settings::Settings;
@@ -61,6 +67,8 @@ enum ParsedCommand<'a> {
     Ready(QueuedCommand),
     /// Like [`QueuedCommand::Serial`], outside a transaction.
     Serial(SerialCall<'a>),
+    /// Such a command that may wait, with its timeout.
+    Blocking(SerialCall<'a>, Duration),
     Script(&'static str),
     /// A pop that waits or has several keys, outside a transaction.
     Pop(&'static str, MultiPop),
@@ -95,11 +103,10 @@ impl QueuedCommand {
 }
 
 pub struct Session {
-    id: u64,
+    pub client: Arc<Registration>,
     client_auth: ClientAuth,
     resp3: bool,
     database: u8,
-    name: Bytes,
     /// The commands queued since `MULTI`, with their memory reservations.
     queue: Option<Vec<(QueuedCommand, BudgetReservation)>>,
     queued_bytes: usize,
@@ -111,8 +118,7 @@ pub struct Session {
     watch: Option<Watch>,
     stamps: serial::Stamps,
     failed_watches: FailedWatches,
-    /// Set from a request that the leader left unanswered until the client has all its replies.
-    has_failed: bool,
+    retries: Retries,
     /// Present while the client has subscriptions.
     pub subscriber: Option<Subscriber>,
     pub blocked: Option<Blocked>,
@@ -126,26 +132,25 @@ fn error(text: impl Into<String>) -> RedisReply {
 }
 
 impl Session {
-    pub fn new(id: u64, remote: Rc<RemoteClient>) -> Self {
-        Self::with_auth(id, ClientAuth::new(remote))
+    pub fn new(port: &RedisPort, remote: Rc<RemoteClient>) -> Self {
+        let client = port.stats.clients.register(&remote.address, &port.server_info.address);
+        Self::with_auth(Arc::new(client), ClientAuth::new(remote))
     }
 
-    fn with_auth(id: u64, client_auth: ClientAuth) -> Self {
-        let (name, queue) = (Bytes::new(), None);
+    fn with_auth(client: Arc<Registration>, client_auth: ClientAuth) -> Self {
         Self {
-            id,
+            client,
             client_auth,
             resp3: false,
             database: 0,
-            name,
-            queue,
+            queue: None,
             queued_bytes: 0,
             transaction_aborted: false,
             queued_scripts: QueuedScripts::default(),
             queued_database: None,
             watch: None,
             stamps: serial::Stamps::default(),
-            has_failed: false,
+            retries: Retries::default(),
             failed_watches: FailedWatches::default(),
             subscriber: None,
             blocked: None,
@@ -163,9 +168,22 @@ impl Session {
         out: &mut ReplyBuffer,
     ) {
         let stats = &mut PipelineStats::start(&port.stats, commands.len());
+        self.retries.begin_group(stats.started);
+        self.run_group(port, &commands, out, stats).await;
+        let last = commands.last().and_then(|args| find(args.first()?));
+        self.describe(port, last.map_or("NULL", |command| command.name));
+    }
+
+    async fn run_group(
+        &mut self,
+        port: &RedisPort,
+        commands: &[Vec<Bytes>],
+        out: &mut ReplyBuffer,
+        stats: &mut PipelineStats<'_>,
+    ) {
         let (mut pending, mut published) = ((SmallVec::new(), Vec::new()), Vec::new());
         let mut calls = SmallVec::new();
-        for args in &commands {
+        for args in commands {
             let parsed = match self.parse(port, args) {
                 Ok(ParsedCommand::Script(name)) => Box::pin(self.eval(port, name, args)).await,
                 parsed => parsed,
@@ -173,32 +191,36 @@ impl Session {
             if !calls.is_empty() && !matches!(parsed, Ok(ParsedCommand::Serial(_))) {
                 self.run_serial(port, &mut calls, out, stats).await;
             }
+            if !matches!(parsed, Ok(ParsedCommand::Publish)) {
+                self.flush_published(port, &mut published, out, stats).await;
+            }
+            if !matches!(parsed, Ok(ParsedCommand::Ready(_)) | Err(_)) {
+                self.run_pending(port, &mut pending, out, stats).await;
+            }
             let parsed = match parsed {
                 Ok(ParsedCommand::Serial(call)) => {
-                    self.flush_published(port, &mut published, out, stats).await;
-                    self.run_pending(port, &mut pending, out, stats).await;
                     stats.received(call.operation(), args);
                     calls.push(call);
                     continue;
                 }
                 Ok(ParsedCommand::Publish) => {
                     stats.received(Operation::Other, args);
-                    self.run_pending(port, &mut pending, out, stats).await;
                     published.push(self.publish(port, args).await);
                     continue;
                 }
                 Ok(ParsedCommand::Pop(name, pop)) => {
-                    self.flush_published(port, &mut published, out, stats).await;
-                    self.run_pending(port, &mut pending, out, stats).await;
                     Box::pin(self.pop(port, (name, args, &pop), out, stats)).await;
                     self.log_if_slow(port, args, Company::default(), stats);
+                    continue;
+                }
+                Ok(ParsedCommand::Blocking(call, timeout)) => {
+                    Box::pin(self.wait_at_leader(port, (call, timeout), out, stats)).await;
                     continue;
                 }
                 Ok(ParsedCommand::Script(_)) => unreachable!("it has its source"),
                 Ok(ParsedCommand::Ready(queued)) => Ok(queued),
                 Err(reply) => Err(reply),
             };
-            self.flush_published(port, &mut published, out, stats).await;
             let operation = parsed.as_ref().map_or(Operation::Other, QueuedCommand::operation);
             stats.received(operation, args);
             match parsed {
@@ -256,6 +278,7 @@ impl Session {
                 unreachable!("it is pending")
             }
         };
+        let reply = self.make_safe(port, reply);
         stats.completed_as(args.first().map_or(b"", |name| name), operation, &reply);
         self.write_reply(operation, &reply, out, stats);
         self.log_if_slow(port, args, transaction, stats);
@@ -263,7 +286,7 @@ impl Session {
 
     /// Awaits the pending `PUBLISH` commands and writes their replies.
     async fn flush_published(
-        &self,
+        &mut self,
         port: &RedisPort,
         published: &mut Vec<Result<PublishReceipt, RedisReply>>,
         out: &mut ReplyBuffer,
@@ -271,6 +294,7 @@ impl Session {
     ) {
         for published in published.drain(..) {
             let reply = Box::pin(pubsub::publish_reply(published)).await;
+            let reply = self.make_safe(port, reply);
             stats.completed_as(b"publish", Operation::Other, &reply);
             self.write_reply(Operation::Other, &reply, out, stats);
             self.log_if_slow(port, &[Bytes::from_static(b"publish")], Company::default(), stats);
@@ -367,7 +391,8 @@ impl Session {
         }))
     }
 
-    /// Plans a script. It needs the read right, and may write only with the write right.
+    /// Plans a script. It needs the read right, and may write only with the write right. In the mode
+    /// `serial` either right is enough, since the leader checks each call.
     async fn eval<'a>(
         &self,
         port: &RedisPort,
@@ -377,17 +402,13 @@ impl Session {
         pause().await;
         let (is_open, is_serial) = (port.access.is_open(), self.selects_serial(port));
         let database = self.queued_database.filter(|_| is_serial).unwrap_or(self.database);
-        if !is_open {
+        let has_right = is_open || self.client_auth.may_write(&port.access, database);
+        if !is_open && !(is_serial && has_right) {
             self.client_auth.authorize(&port.access, command, (database, Rights::READ))?;
         }
-        let has_right = is_open || self.client_auth.may_write(&port.access, database);
         let planned = match port.source_of((command, args), &self.queued_scripts).await {
             Ok((source, may_write)) if is_serial => {
-                return Ok(self.parsed_serial(SerialCall::script(
-                    args,
-                    source,
-                    may_write && has_right,
-                )));
+                return Ok(self.parsed_serial(SerialCall::script(args, source, may_write)));
             }
             Ok((source, may_write)) => port.eval(args, source, may_write && has_right),
             Err(reply) => Err(reply),
@@ -408,166 +429,6 @@ impl Session {
             return Ok(());
         }
         self.client_auth.authorize(&port.access, command, (self.database, required_rights(planned)))
-    }
-
-    fn authorize_session_command(&self, port: &RedisPort, name: &[u8]) -> Result<(), RedisReply> {
-        let authorize = |command, access| self.client_auth.authorize(&port.access, command, access);
-        match name {
-            _ if port.access.is_open() => Ok(()),
-            b"AUTH" | b"HELLO" | b"QUIT" | b"RESET" | b"DISCARD" => Ok(()),
-            b"SCAN" => authorize("scan", (self.database, Rights::READ)),
-            b"KEYS" => authorize("keys", (self.database, Rights::READ)),
-            b"DBSIZE" => authorize("dbsize", (self.database, Rights::READ)),
-            b"FLUSHDB" => authorize("flushdb", (self.database, Rights::WRITE)),
-            b"FLUSHALL" => (0..DATABASES.len() as u8)
-                .filter(|database| port.is_created(*database))
-                .try_for_each(|database| authorize("flushall", (database, Rights::WRITE))),
-            _ => self.client_auth.check_authenticated(&port.access),
-        }
-    }
-
-    async fn run_session_command(
-        &mut self,
-        port: &RedisPort,
-        args: &[Bytes],
-        stats: &mut PipelineStats<'_>,
-    ) -> RedisReply {
-        pause().await;
-        let name = args[0].to_ascii_uppercase();
-        if let Err(denial) = self.authorize_session_command(port, &name) {
-            return denial;
-        }
-        match &name[..] {
-            b"MULTI" if self.queue.is_some() => error("ERR MULTI calls can not be nested"),
-            b"MULTI" => {
-                (self.queue, self.queued_bytes, self.transaction_aborted) =
-                    (Some(Vec::new()), 0, false);
-                RedisReply::OK
-            }
-            b"DISCARD" => match self.take_queue() {
-                Some(_) => self.unwatch(),
-                None => error("ERR DISCARD without MULTI"),
-            },
-            b"EXEC" => return Box::pin(self.exec(port, stats)).await,
-            b"WATCH" => return self.watch(port, &args[1..]).await.unwrap_or_else(|error| error),
-            b"UNWATCH" => self.unwatch(),
-            b"SCRIPT" => return port.script(args).await.unwrap_or_else(|error| error),
-            b"COPY" | b"RENAME" | b"RENAMENX" => {
-                return Box::pin(self.transfer(port, args)).await.unwrap_or_else(|error| error);
-            }
-            b"PUBLISH" => Box::pin(pubsub::publish_reply(self.publish(port, args).await)).await,
-            b"SUBSCRIBE" | b"PSUBSCRIBE" | b"UNSUBSCRIBE" | b"PUNSUBSCRIBE" | b"PUBSUB" => {
-                Box::pin(self.pubsub(port, &name, args)).await.unwrap_or_else(|error| error)
-            }
-            b"SCAN" => return port.scan(self.database, args).await.unwrap_or_else(|error| error),
-            b"KEYS" => {
-                return port.keys(self.database, &args[1]).await.unwrap_or_else(|error| error);
-            }
-            b"DBSIZE" => return port.size(self.database).await.unwrap_or_else(|error| error),
-            b"FLUSHDB" => port
-                .flush(&[self.database], &args[1..], self.arrived)
-                .await
-                .unwrap_or_else(|error| error),
-            b"FLUSHALL" => {
-                let all = 0..DATABASES.len() as u8;
-                // Check all databases, since one that is being restored may not be declared yet.
-                if let Err(error) =
-                    all.clone().try_for_each(|database| port.check_unlocked(database))
-                {
-                    return error;
-                }
-                let created = Vec::from_iter(all.filter(|database| port.is_created(*database)));
-                port.flush(&created, &args[1..], self.arrived).await.unwrap_or_else(|error| error)
-            }
-            b"INFO" => {
-                let is_loading = port.pubsub.check_serving().is_err();
-                let is_visible = |database: &u8| {
-                    port.is_created(*database) && self.client_auth.may_read(&port.access, *database)
-                };
-                let databases = (0..DATABASES.len() as u8).filter(is_visible);
-                let keyspace = match !is_loading && info::is_requested("keyspace", &args[1..]) {
-                    true => {
-                        port.keyspace(databases.collect(), info::names_keyspace(&args[1..])).await
-                    }
-                    false => None,
-                };
-                info::info(&port.server_info, &port.stats, keyspace, is_loading, &args[1..])
-            }
-            _ => self.run_local_command(port, args),
-        }
-    }
-
-    async fn transfer(&self, port: &RedisPort, args: &[Bytes]) -> Result<RedisReply, RedisReply> {
-        port.transfer(&self.parse_transfer(port, args)?, self.arrived).await
-    }
-
-    fn parse_transfer(&self, port: &RedisPort, args: &[Bytes]) -> Result<Transfer, RedisReply> {
-        let transfer = Transfer::parse(self.database, args)?;
-        let read_write = Rights::READ | Rights::WRITE;
-        let (command, source_rights) =
-            if transfer.deletes_source { ("rename", read_write) } else { ("copy", Rights::READ) };
-        if !port.access.is_open() {
-            self.client_auth.authorize(&port.access, command, (transfer.from.0, source_rights))?;
-            self.client_auth.authorize(&port.access, command, (transfer.to.0, read_write))?;
-        }
-        Ok(transfer)
-    }
-
-    /// Runs a command that needs no I/O.
-    fn run_local_command(&mut self, port: &RedisPort, args: &[Bytes]) -> RedisReply {
-        match (&args[0].to_ascii_uppercase()[..], args.len()) {
-            (b"PING", 1 | 2) if self.is_subscriber_only() => {
-                let text = args.get(1).cloned().unwrap_or_default();
-                RedisReply::List(vec![RedisReply::text("pong"), RedisReply::Bytes(text)])
-            }
-            (b"PING", 1) => RedisReply::Simple("PONG"),
-            (b"PING", 2) | (b"ECHO", _) => RedisReply::Bytes(args[1].clone()),
-            (b"PING", _) => error("ERR wrong number of arguments for 'ping' command"),
-            (b"QUIT", _) => {
-                self.should_close = true;
-                RedisReply::OK
-            }
-            (b"RESET", _) => {
-                self.end_subscriptions(port);
-                let fresh = Self::with_auth(self.id, self.client_auth.logged_out());
-                *self = Self { arrived: self.arrived, ..fresh };
-                RedisReply::Simple("RESET")
-            }
-            (b"SELECT", _) => match database(&args[1]) {
-                Ok(database) => {
-                    self.database = database;
-                    RedisReply::OK
-                }
-                Err(error) => error,
-            },
-            (b"HELLO", _) => self.hello(&port.access, args),
-            (b"AUTH", _) => self.auth(&port.access, &args[1..]),
-            (b"ACL", 2) if args[1].eq_ignore_ascii_case(b"whoami") => {
-                self.client_auth.whoami(&port.access)
-            }
-            (b"ACL", _) => error(unsupported::error_message(&args[0])),
-            (b"CLIENT", _) => self.client(args),
-            (b"COMMAND", _) => info::command(args),
-            (b"CONFIG", _) => {
-                info::config(args, port.value_max_bytes, &port.stats.requests.slow_log.config)
-            }
-            (b"TIME", _) => info::time((port.now_us)()),
-            (b"CLUSTER", _) => error("ERR This instance has cluster support disabled"),
-            (b"SLOWLOG", _) => self.slow_log(port, args).unwrap_or_else(|error| error),
-            (b"MODULE" | b"LATENCY", _) => match &args[1].to_ascii_uppercase()[..] {
-                b"LIST" | b"GET" | b"LATEST" => RedisReply::List(Vec::new()),
-                b"LEN" => RedisReply::Number(0),
-                _ => error("ERR unknown subcommand"),
-            },
-            // No functions exist, so `FLUSH` and `LIST` are trivial.
-            (b"FUNCTION", _) => match &args[1].to_ascii_uppercase()[..] {
-                b"FLUSH" => RedisReply::OK,
-                b"LIST" => RedisReply::List(Vec::new()),
-                _ => error(unsupported::error_message(&args[0])),
-            },
-            // `READONLY` and `READWRITE`: every node serves both reads and writes.
-            _ => RedisReply::OK,
-        }
     }
 }
 

@@ -5,6 +5,7 @@
 //! messages published in databases that it may read.
 
 use bytes::Bytes;
+use kvasir_commands::Published;
 use kvasir_core::access::Rights;
 use kvasir_core::limits::KEY_MAX_BYTES;
 use kvasir_core::ring::DATABASES;
@@ -61,6 +62,18 @@ pub(super) async fn publish_reply(published: Result<PublishReceipt, RedisReply>)
     match published {
         Ok(receipt) => RedisReply::Number(receipt.count().await as i64),
         Err(refused) => refused,
+    }
+}
+
+/// Publishes the messages of scripts that have run.
+pub(super) async fn publish_committed(port: &RedisPort, published: Vec<Published>) {
+    let mut receipts = Vec::with_capacity(published.len());
+    for Published { database, channel, payload } in published {
+        let [channel, payload] = [channel, payload].map(|part| Bytes::copy_from_slice(&part));
+        receipts.push(port.pubsub.publish_committed(&Message { database, channel, payload }).await);
+    }
+    for receipt in receipts {
+        receipt.count().await;
     }
 }
 
@@ -130,6 +143,7 @@ impl Session {
         args: &[Bytes],
     ) -> Result<PublishReceipt, RedisReply> {
         self.authorize_pubsub(port, "publish", Rights::WRITE)?;
+        self.retries.check()?;
         if args[2].len() > port.value_max_bytes {
             return Err(value_too_long(port.value_max_bytes));
         }

@@ -4,21 +4,23 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_commands::{Outcome, Reply, RequestBuilder, Stamp, is_valid_key};
+use kvasir_commands::{Outcome, Replies, Reply, RequestBuilder, Stamp, is_valid_key};
 use kvasir_core::access::Rights;
-use kvasir_shard::{Failure, Refusal, RequestResult};
+use kvasir_core::ring::DATABASES;
+use kvasir_shard::{Failure, Refusal, RequestResult, await_copies};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
 use super::super::codec::RedisReply;
-use super::super::command::{bad_key, database};
+use super::super::command::{bad_key, database, integer};
 use super::super::reply_buffer::ReplyBuffer;
 use super::super::run::RedisPort;
 use super::super::stats::PipelineStats;
-use super::super::table::{self, Run, is_blocking};
+use super::super::table::{self, Run};
+use super::super::unsupported;
 use super::serial_call::SerialCall;
 use super::slow_log::Company;
-use super::{ParsedCommand, QueuedCommand, Session, error};
+use super::{ParsedCommand, QueuedCommand, Session, error, pubsub};
 use crate::diagnosis::waits::{self, Cause};
 use crate::edge::admission::weight_of_keys;
 
@@ -28,6 +30,8 @@ const PIPELINE_BYTES: usize = 1 << 20;
 const TRANSACTION_MAX_BYTES: usize = 48 << 20;
 /// A read with a larger reply is refused while the response budget is used up.
 const LARGE_REPLY_BYTES: usize = 128 << 10;
+/// A later request would meet its deadline before the leader can answer.
+const PREPARATION_MAX: Duration = Duration::from_millis(2_400);
 const WATCHED_MAX_BYTES: usize = 4 << 20;
 /// The memory of a watched key, apart from its name.
 const WATCH_BYTES: usize = 64;
@@ -69,18 +73,31 @@ impl From<Failure> for RedisReply {
             Failure::Refused(Refusal::SlowLoads) => {
                 format!("NOTRUN {}. try: again, since some are cached now", Refusal::SlowLoads)
             }
+            Failure::Refused(Refusal::TooManyBlocked) => {
+                format!("NOTRUN {}. try: fewer workers, or fewer keys", Refusal::TooManyBlocked)
+            }
             Failure::Refused(refusal) => format!("NOTRUN {refusal}. try: kvasir status"),
         })
     }
 }
 
 /// Why a request has no replies.
-enum Failed {
+pub(super) enum Failed {
     /// It was too large, so its commands may still run one by one.
     Size(RedisReply),
     /// It has to be repeated with the sources of its scripts.
     UnknownScript,
     Other(RedisReply),
+}
+
+fn not_run(cause: impl std::fmt::Display) -> RedisReply {
+    error(format!("NOTRUN {cause}"))
+}
+
+impl From<RedisReply> for Failed {
+    fn from(reply: RedisReply) -> Self {
+        Self::Other(reply)
+    }
 }
 
 impl From<Failed> for RedisReply {
@@ -92,7 +109,11 @@ impl From<Failed> for RedisReply {
     }
 }
 
-fn to_reply(reply: Option<Reply>) -> RedisReply {
+fn is_flush(queued: &QueuedCommand) -> bool {
+    matches!(queued.name(), "flushdb" | "flushall")
+}
+
+pub(super) fn to_reply(reply: Option<Reply>) -> RedisReply {
     match reply {
         Some(Reply::Resp(encoded)) => match encoded.strip_prefix(b"-") {
             Some(text) => error(String::from_utf8_lossy(text.trim_ascii_end())),
@@ -128,19 +149,13 @@ impl Session {
         let is_serial = |database: u8| serial >> database & 1 == 1;
         let is_mixed = |other: u8| is_serial(other) != is_serial(self.database);
         let selected = self.queued_database.unwrap_or(self.database);
-        let Some(command) = kvasir_commands::find(&args[0]) else {
+        let Some(command) = kvasir_commands::find(&args[0]).filter(|one| !one.is_keyless()) else {
             let selects = known.name == "select" && self.queue.is_some();
             let is_refused = selects && database(&args[1]).is_ok_and(is_mixed);
             return if is_refused { Err(mixed_modes()) } else { Ok(None) };
         };
         if matches!(known.run, Run::Script) {
             return Ok(is_serial(selected).then_some(ParsedCommand::Script(known.name)));
-        } else if is_serial(selected) && self.queue.is_none() && is_blocking(&args[0]) {
-            return Err(error(format!(
-                "ERR '{}' is not supported in a database of mode serial, which cannot wait for an \
-                 element. try: LMPOP, ZMPOP or LMOVE",
-                known.name
-            )));
         }
         for (database, rights) in command.rights(selected, args) {
             if is_mixed(database) {
@@ -149,42 +164,100 @@ impl Session {
                 self.client_auth.authorize(&port.access, command.name, (database, rights))?;
             }
         }
-        Ok(is_serial(selected).then(|| self.parsed_serial(SerialCall::new(command, args))))
+        let call = SerialCall::new(command, args);
+        Ok(is_serial(selected).then(|| match command.timeout(args) {
+            Some(timeout) if self.queue.is_none() => ParsedCommand::Blocking(call, timeout),
+            _ => self.parsed_serial(call),
+        }))
+    }
+
+    /// Makes a refusal safe to retry, if it is for a database of mode `serial`.
+    pub(super) fn make_safe(&mut self, port: &RedisPort, reply: RedisReply) -> RedisReply {
+        match reply {
+            RedisReply::Error(_) if self.selects_serial(port) => self.retries.make_safe(reply),
+            reply => reply,
+        }
+    }
+
+    /// Checks a request that uses these databases, as a set of bits. Returns the time from which its
+    /// deadline counts.
+    pub(super) async fn admit(
+        &mut self,
+        port: &RedisPort,
+        may_write: bool,
+        databases: u16,
+    ) -> Result<Instant, RedisReply> {
+        self.retries.check()?;
+        let since = Instant::now();
+        port.prepare_serial(databases).await.map_err(|refusal| self.retries.make_safe(refusal))?;
+        match may_write {
+            true => port.check_timely(self.arrived).map_err(not_run)?,
+            false => port.gate.check_response_budget().map_err(not_run)?,
+        }
+        // Creating a database can take a while, and clients count that time too.
+        self.retries.admit(may_write, since).and_then(|since| {
+            match since.elapsed() < PREPARATION_MAX {
+                true => Ok(since),
+                false => Err(not_run("the request has waited too long. try: again")),
+            }
+        })
+    }
+
+    /// Tells the leader what the scripts of a request may do.
+    fn grant_rights(&self, port: &RedisPort, request: &mut RequestBuilder) {
+        let (serial, access, auth) = (port.buckets.databases().1, &port.access, &self.client_auth);
+        let is_usable = |at: &u8| serial >> at & 1 == 1 && port.check_unlocked(*at).is_ok();
+        for database in (0..DATABASES.len() as u8).filter(is_usable) {
+            match access.is_open() {
+                true => request.grant(database, true, true),
+                false => request.grant(
+                    database,
+                    auth.may_read(access, database),
+                    auth.may_write(access, database),
+                ),
+            }
+        }
     }
 
     /// Sends a request that uses these databases, as a set of bits.
     async fn request(
         &mut self,
         port: &RedisPort,
-        request: RequestBuilder,
+        mut request: RequestBuilder,
         databases: u16,
-    ) -> Result<Option<kvasir_commands::Replies>, Failed> {
-        if self.has_failed {
-            return Err(Failed::Other(error(
-                "NOTRUN an earlier command of this pipeline has failed",
-            )));
-        }
-        port.prepare_serial(databases).await.map_err(Failed::Other)?;
-        let not_run = |cause: String| Failed::Other(error(format!("NOTRUN {cause}")));
+    ) -> Result<Option<Replies>, Failed> {
         let may_write = request.may_write();
-        match may_write {
-            true => port.check_timely(self.arrived).map_err(|late| not_run(late.to_string()))?,
-            false => port.gate.check_response_budget().map_err(|full| not_run(full.to_string()))?,
+        let since = self.admit(port, may_write, databases).await?;
+        let _permit = port.gate.enter(weight_of_keys(request.len())).map_err(not_run)?;
+        if request.has_scripts() {
+            self.grant_rights(port, &mut request);
         }
-        let entered = port.gate.enter(weight_of_keys(request.len()));
-        let _permit = entered.map_err(|rejected| not_run(rejected.to_string()))?;
-        let since = Instant::now();
-        let RequestResult { result, waited } = port.shard.run(request.finish(), may_write).await;
+        let (sent, answer) =
+            (Instant::now(), port.shard.run_since(request.finish(), may_write, since));
+        let RequestResult { result, waited } = answer.await;
         let parts = [(Cause::Leader, waited.leader_ms), (Cause::Load, waited.load_ms)];
         waits::record_parts(
             parts.map(|(cause, ms)| (cause, Duration::from_millis(ms))),
             Cause::Commit,
-            since,
+            sent,
         );
         // Many reads can be admitted before the first large reply counts.
         if !may_write && result.as_ref().is_ok_and(|outcome| outcome.len() > LARGE_REPLY_BYTES) {
-            port.gate.check_response_budget().map_err(|full| not_run(full.to_string()))?;
+            port.gate.check_response_budget().map_err(not_run)?;
         }
+        let mut replies = self.decode(port, result)?;
+        if let Some(replies) = replies.as_mut().filter(|replies| !replies.published.is_empty()) {
+            Box::pin(pubsub::publish_committed(port, std::mem::take(&mut replies.published))).await;
+        }
+        Ok(replies)
+    }
+
+    /// Returns `None` if a watched key has changed.
+    pub(super) fn decode(
+        &mut self,
+        port: &RedisPort,
+        result: Result<Bytes, Failure>,
+    ) -> Result<Option<Replies>, Failed> {
         match result.and_then(|outcome| Outcome::decode(outcome).map_err(|_| Failure::Unknown)) {
             Ok(Outcome::Aborted) => Ok(None),
             Ok(Outcome::Replies(replies)) => {
@@ -195,8 +268,9 @@ impl Session {
             Err(Failure::Refused(Refusal::UnknownScript)) => Err(Failed::UnknownScript),
             Err(failure) => {
                 // Later commands must not overtake one that may still run, nor each wait as long.
-                self.has_failed =
-                    matches!(failure, Failure::Unknown | Failure::Refused(Refusal::NoLeader));
+                if matches!(failure, Failure::Unknown | Failure::Refused(Refusal::NoLeader)) {
+                    self.retries.fail();
+                }
                 Err(Failed::Other(failure.into()))
             }
         }
@@ -245,6 +319,28 @@ impl Session {
         calls.clear();
     }
 
+    /// Runs `WAIT`, which counts the journal's nodes but one as replicas.
+    pub(super) async fn wait_for_replicas(
+        &mut self,
+        port: &RedisPort,
+        args: &[Bytes],
+    ) -> Result<RedisReply, RedisReply> {
+        if !self.selects_serial(port) {
+            return Err(error(unsupported::error_message(&args[0])));
+        }
+        let copies = integer(&args[1])?.saturating_add(1).clamp(0, u8::MAX.into()) as u8;
+        let wait_ms = match integer(&args[2]) {
+            Ok(0) => u16::MAX,
+            Ok(ms @ 1..) => u16::try_from(ms).unwrap_or(u16::MAX),
+            Ok(_) => return Err(error("ERR timeout is negative")),
+            Err(_) => return Err(error("ERR timeout is not an integer or out of range")),
+        };
+        let since = self.admit(port, false, 1 << self.database).await?;
+        let reply =
+            port.shard.run_since(await_copies(copies, wait_ms), false, since).await.result?;
+        Ok(RedisReply::Number(reply.first().map_or(0, |copies| copies.saturating_sub(1).into())))
+    }
+
     pub(super) async fn watch_serial(
         &mut self,
         port: &RedisPort,
@@ -278,12 +374,13 @@ impl Session {
     pub(super) async fn exec_serial(
         &mut self,
         port: &RedisPort,
-        queue: Vec<QueuedCommand>,
+        mut queue: Vec<QueuedCommand>,
         mut stamps: Stamps,
         stats: &mut PipelineStats<'_>,
     ) -> Result<Vec<RedisReply>, RedisReply> {
         let mut replies = Vec::with_capacity(queue.len());
-        let parts = queue.split_inclusive(|queued| matches!(queued.name(), "flushdb" | "flushall"));
+        self.pass_listings(port, &mut queue);
+        let parts = queue.split_inclusive(is_flush);
         // An empty transaction still checks its watched keys.
         for part in parts.chain(queue.is_empty().then_some(&[][..])) {
             let stamps = std::mem::take(&mut stamps);
@@ -302,7 +399,9 @@ impl Session {
                 replies.push(match (queued, &mut outcome) {
                     (_, Err(failure)) => failure.clone(),
                     (QueuedCommand::Session(args), _) => {
-                        self.run_queued(port, args, &port.new_reply_counter(), stats).await
+                        let reply =
+                            self.run_queued(port, args, &port.new_reply_counter(), stats).await;
+                        self.retries.make_safe(reply)
                     }
                     (QueuedCommand::Invalid(_, reply), _) => reply.clone(),
                     (_, Ok(items)) => to_reply(items.as_mut().and_then(Iterator::next)),
@@ -310,6 +409,29 @@ impl Session {
             }
         }
         Ok(replies)
+    }
+
+    /// Leaves the listings to the leader that must not see a later write of their transaction.
+    fn pass_listings(&self, port: &RedisPort, queue: &mut [QueuedCommand]) {
+        let mut selected = self.database;
+        for part in queue.split_mut(is_flush) {
+            let writes =
+                |one: &_| matches!(one, QueuedCommand::Serial(call) if call.command.may_write());
+            let last_write = part.iter().rposition(writes).unwrap_or(0);
+            for (at, queued) in part.iter_mut().enumerate() {
+                let QueuedCommand::Session(args) = queued else { continue };
+                if args[0].eq_ignore_ascii_case(b"select") {
+                    selected = database(&args[1]).unwrap_or(selected);
+                }
+                // Without the right, it is refused as a session command.
+                let may_read =
+                    || port.access.is_open() || self.client_auth.may_read(&port.access, selected);
+                let listing = kvasir_commands::find(&args[0]).filter(|one| !one.may_write());
+                if let Some(command) = listing.filter(|_| at < last_write && may_read()) {
+                    *queued = QueuedCommand::Serial(SerialCall::new(command, args).into_owned());
+                }
+            }
+        }
     }
 
     /// Sends the request for a transaction. Returns `None` if that needs none.

@@ -1,21 +1,24 @@
 //! The part of a session that can move to another thread.
 
 use std::rc::Rc;
+use std::sync::Arc;
 
-use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::Session;
+use super::retries::Retries;
 use super::serial::Stamps;
+use crate::edge::redis::auth::ClientAuth;
+use crate::edge::redis::clients::Registration;
 use crate::edge::redis::watch::{FailedWatches, Watch};
 use crate::remote::RemoteClient;
 
 pub struct Settings {
-    id: u64,
+    client: Arc<Registration>,
     credential: Option<Vec<u8>>,
     resp3: bool,
     database: u8,
-    name: Bytes,
+    retries: Retries,
     watch: Option<Watch>,
     stamps: Stamps,
     failed_watches: FailedWatches,
@@ -34,18 +37,17 @@ impl Session {
     pub fn into_settings(self) -> Settings {
         // Exhaustive, so that a new field cannot be left behind unnoticed.
         let Self {
-            id,
+            client,
             client_auth,
             resp3,
             database,
-            name,
+            retries,
             watch,
             stamps,
             failed_watches,
             queue: _,
             queued_bytes: _,
             queued_database: _,
-            has_failed: _,
             transaction_aborted: _,
             queued_scripts: _,
             subscriber: _,
@@ -54,11 +56,11 @@ impl Session {
             arrived,
         } = self;
         Settings {
-            id,
+            client,
             credential: client_auth.credential,
             resp3,
             database,
-            name,
+            retries,
             watch,
             stamps,
             failed_watches,
@@ -68,18 +70,18 @@ impl Session {
 
     pub fn resume(settings: Settings, remote: Rc<RemoteClient>) -> Self {
         let Settings {
-            id,
+            client,
             credential,
             resp3,
             database,
-            name,
+            retries,
             watch,
             stamps,
             failed_watches,
             arrived,
         } = settings;
-        let mut new = Self::new(id, remote);
+        let mut new = Self::with_auth(client, ClientAuth::new(remote));
         new.client_auth.credential = credential;
-        Self { resp3, database, name, watch, stamps, failed_watches, arrived, ..new }
+        Self { resp3, database, retries, watch, stamps, failed_watches, arrived, ..new }
     }
 }

@@ -1,10 +1,11 @@
-//! Connection setup commands: `AUTH`, `HELLO` and `CLIENT`.
+//! Connection setup commands: `AUTH` and `HELLO`.
 
 use bytes::Bytes;
 
 use super::super::codec::RedisReply;
 use super::super::command::integer;
 use super::super::info;
+use super::client::listed_word;
 use super::{Session, error};
 use crate::edge::access::Access;
 
@@ -50,9 +51,11 @@ impl Session {
                 (b"AUTH", [user, token, after @ ..]) => {
                     (login, rest) = (Some((user, token)), after)
                 }
-                (b"SETNAME", [new_name, after @ ..]) => {
-                    (name, rest) = (Some(new_name.clone()), after)
-                }
+                (b"SETNAME", [new_name, after @ ..]) => match listed_word(new_name, "Client names")
+                {
+                    Ok(new_name) => (name, rest) = (Some(new_name), after),
+                    Err(invalid) => return invalid,
+                },
                 _ => return error("ERR Syntax error in HELLO option"),
             }
         }
@@ -66,41 +69,7 @@ impl Session {
             return error(HELLO_NOAUTH);
         }
         self.resp3 = version == 3;
-        self.name = name.unwrap_or_else(|| self.name.clone());
-        info::hello(self.id, self.resp3)
-    }
-
-    pub(super) fn client(&mut self, args: &[Bytes]) -> RedisReply {
-        let line = || {
-            let name = String::from_utf8_lossy(&self.name).into_owned();
-            format!(
-                "id={} name={name} db={} resp={}",
-                self.id,
-                self.database,
-                if self.resp3 { 3 } else { 2 }
-            )
-        };
-        match (&args[1].to_ascii_uppercase()[..], args.len()) {
-            (b"ID", 2) => RedisReply::Number(self.id as i64),
-            (b"GETNAME", 2) => {
-                RedisReply::bytes_or_null(Some(self.name.clone()).filter(|name| !name.is_empty()))
-            }
-            (b"SETNAME", 3) => {
-                if args[2].iter().any(|byte| !byte.is_ascii_graphic()) {
-                    return error(
-                        "ERR Client names cannot contain spaces, newlines or special characters.",
-                    );
-                }
-                self.name = args[2].clone();
-                RedisReply::OK
-            }
-            (b"SETINFO", 4) | (b"NO-EVICT" | b"NO-TOUCH", 3) => RedisReply::OK,
-            (b"INFO", 2) => RedisReply::text(line()),
-            (b"LIST", _) => RedisReply::text(line() + "\n"),
-            _ => {
-                let word = String::from_utf8_lossy(&args[1]);
-                error(format!("ERR unknown subcommand '{word}'. Try CLIENT INFO"))
-            }
-        }
+        name.into_iter().for_each(|name| self.client.details().name = name);
+        info::hello(self.client.id, self.resp3)
     }
 }

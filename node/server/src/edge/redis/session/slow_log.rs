@@ -69,7 +69,14 @@ impl Session {
                 api: "redis",
                 command,
                 others,
-                client_name: self.name[..self.name.len().min(NAME_MAX_BYTES)].to_vec(),
+                client_name: self
+                    .client
+                    .details()
+                    .name
+                    .iter()
+                    .take(NAME_MAX_BYTES)
+                    .copied()
+                    .collect(),
                 bucket,
                 key,
                 client,

@@ -116,7 +116,12 @@ impl Session {
     /// the same pipeline as a failed `WATCH`.
     pub fn mark_caught_up(&mut self) {
         self.failed_watches.is_recent &= self.queue.is_some();
-        self.has_failed = false;
+        self.retries.end_pipeline();
+    }
+
+    /// Whether it matters if further input was sent before the client got its last replies.
+    pub fn follows_pipeline(&self) -> bool {
+        self.retries.follows_pipeline()
     }
 
     pub(super) fn unwatch(&mut self) -> RedisReply {

@@ -33,7 +33,7 @@ pub(super) fn connect(port: Rc<RedisPort>) -> (DuplexStream, ConnectionTask) {
     let (client, stream) = tokio::io::duplex(1 << 10);
     let served = spawn_local(async move {
         let (mut stream, (_drain_sender, drain)) = (BufWriter::new(stream), watch::channel(false));
-        Connection::new(&port, limits, &mut stream, Session::new(1, Rc::default()))
+        Connection::new(&port, limits, &mut stream, Session::new(&port, Rc::default()))
             .run(drain.into(), |_| None::<()>)
             .await
             .map(drop)
@@ -152,7 +152,7 @@ fn a_parked_connection_keeps_its_user_database_protocol_and_partial_command() {
             (tokio::io::duplex(1 << 12), watch::channel(false));
         let remote = RemoteClient::new("127.0.0.1:7");
         let mut connection =
-            Connection::new(&port, limits, stream, Session::new(1, remote.clone()));
+            Connection::new(&port, limits, stream, Session::new(&port, remote.clone()));
         for (input, replies) in [
             (
                 "HELLO 3 AUTH shop kv1.shop.s SETNAME me\r\nSELECT 1\r\n*2\r\n$3\r\nGET\r\n$3\r\nf",

@@ -17,7 +17,10 @@ use crate::remote::RemoteClient;
 impl TestClient {
     /// Switches to a new session and returns the previous one.
     fn switch_session(&mut self) -> Session {
-        std::mem::replace(&mut self.session, Session::new(2, RemoteClient::new("127.0.0.1:8")))
+        std::mem::replace(
+            &mut self.session,
+            Session::new(&self.port, RemoteClient::new("127.0.0.1:8")),
+        )
     }
 
     fn messages_of(&self, session: &mut Session) -> String {

@@ -13,7 +13,7 @@ fn slow_log_shows_only_readable_keys_and_no_values_or_tokens() {
             threshold: config::Duration(Duration::ZERO),
             entries: 99,
         });
-        client.port.stats = Arc::new(RedisStats::new(Arc::new(RequestStats::new(log))));
+        client.port.stats = Arc::new(RedisStats::new(Arc::new(RequestStats::new(log)), 0));
         client.expect_replies(&[("SLOWLOG GET", NOAUTH)]).await;
         client.send("AUTH kv1.shop.s; SET own secret; SET secret; ECHO secret; secret").await;
         client.send("EVAL return('secret') 0 secret; SELECT 2; GET foreign; SELECT 0").await;
