@@ -1,7 +1,7 @@
 """Runs real libraries and tools, unmodified, and compares the outcomes and versions with docs/reference/redis-libraries.md.
 
 A scenario is a program that takes the ports of three nodes. It raises an AssertionError if a result is wrong, and lets the
-errors of its library end it.
+errors of its library end it. If the library had accepted jobs or messages before that, it also prints STRANDED.
 """
 
 import argparse
@@ -15,6 +15,7 @@ import sys
 import tempfile
 import time
 import urllib.request
+from collections import Counter
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -22,8 +23,12 @@ from typing import NamedTuple
 HERE = Path(__file__).resolve().parent
 PAGE = HERE.parents[2] / "docs/reference/redis-libraries.md"
 # Seconds. Only a scenario that hangs takes that long.
-PATIENCE = 180
-WORKS, LOUD, HIDDEN, WRONG = "works", "fails loudly", "hides a refusal", "SILENTLY WRONG"
+TIMEOUT = 180
+WORKS, LOUD, STRANDS, HIDDEN, WRONG = "works", "fails loudly", "strands work", "hides a refusal", "SILENTLY WRONG"
+STRANDED = "accepted work was never done"
+# In the order of the page's columns.
+MODES = ("serial", "redis")
+REFUSALS = "kvasir_redis_refusals_total"
 
 
 def uses(tools):
@@ -33,8 +38,21 @@ def uses(tools):
     php, ruby = ["php", HERE / "php/scenarios.php"], ["ruby", HERE / "ruby/scenarios.rb"]
     stores, lock = ["node", tools / "node/stores.mjs"], [sys.executable, HERE / "lock.py"]
     java = ["java", "-ea", "-XX:TieredStopAtLevel=1", "-cp", tools / "java/*"]
-    jobs, old_celery = [python, "-B", HERE / "jobs.py"], [tools / "celery-5.3/bin/python", queues[1]]
+    redisson, go = [*java, HERE / "java/RedissonObjects.java"], tools / "go/scenarios"
+    old_celery = [tools / "celery-5.3/bin/python", queues[1]]
     counters, locks = tools / "clients/counters", tools / "clients/locks"
+    job_queues = {
+        "sidekiq": "debian ruby-sidekiq",
+        **dict.fromkeys(["huey", "huey-priority", "huey-acks"], "python huey"),
+        "celery-broker": "python celery",
+        "celery-5.3": "celery-5.3 celery",
+        "asynq": "go github.com/hibiken/asynq",
+        "arq": "arq arq",
+        "laravel": "debian php-illuminate-queue",
+        **{name: f"python {name}" for name in ("dramatiq", "rq")},
+        **{name: f"node {name}" for name in ("bull", "bullmq", "node-resque")},
+    }
+    jobs = [sys.executable, "-B", HERE / "jobs.py", "--tools", tools]
     return {
         "django": ("python django", [*web, "django_cache"]),
         "django-redis": ("clients/python django_redis", [counters / "django-redis"]),
@@ -43,8 +61,12 @@ def uses(tools):
         "symfony": ("debian php-symfony-cache", [*php, "symfony"]),
         "symfony-tags": ("debian php-symfony-cache", [*php, "symfony_tags"]),
         "cashews": ("python cashews", [python, HERE / "python/tags.py"]),
+        "cacheops": ("python django_cacheops", [python, HERE / "python/orm_cache.py"]),
         "gateway": ("java spring-cloud-gateway-server-webflux", [*java, HERE / "java/Gateway.java"]),
-        "redisson": ("java redisson", [*java, HERE / "java/RedissonLock.java"]),
+        "redisson": ("java redisson", [*redisson, "lock"]),
+        **{f"redisson-{name}": ("java redisson", [*redisson, name]) for name in ("map-cache", "rate-limiter")},
+        "bottleneck": ("node bottleneck", ["node", tools / "node/bottleneck.mjs"]),
+        "litellm": ("litellm litellm", [tools / "litellm/bin/python", HERE / "python/llm_limiter.py"]),
         "flask-session": ("python flask_session", [*web, "flask_session"]),
         "connect-redis": ("node connect-redis", [*stores, "current"]),
         "node-redis-4": ("node redis-4", [*stores, "old"]),
@@ -56,6 +78,7 @@ def uses(tools):
         "django-ratelimit": ("python django_ratelimit", [*web, "django_ratelimit"]),
         "flask-limiter": ("clients/python flask_limiter", [counters / "flask-limiter"]),
         "limits": ("python limits", [*ordered, "moving_window"]),
+        "limits-sliding": ("python limits", [*ordered, "sliding_window"]),
         "pyrate-limiter": ("python pyrate_limiter", [*ordered, "pyrate_limiter"]),
         "rack-attack": ("debian ruby-rack-attack", [*ruby, "rack_attack"]),
         "rate-limit-redis": ("clients/node rate-limit-redis", [counters / "rate-limit-redis"]),
@@ -64,20 +87,16 @@ def uses(tools):
         "redlock": ("clients/node redlock", [*lock, locks / "redlock"]),
         "symfony-lock": ("debian php-symfony-lock", [*php, "symfony_lock"]),
         "redis-semaphore": ("node redis-semaphore", ["node", tools / "node/semaphore.mjs"]),
-        "redislock": ("go github.com/bsm/redislock", [tools / "go/redislock"]),
+        **{name: ("go github.com/bsm/redislock", [go, name]) for name in ("redislock", "redislock-multi")},
         "python-redis-lock": ("python python_redis_lock", [*queues, "redis_lock"]),
         "socket-io": ("node @socket.io/redis-adapter", ["node", tools / "node/socket-io.mjs"]),
         "apscheduler": ("python apscheduler", [*ordered, "apscheduler"]),
         "celery-results": ("python celery", [*queues, "celery_results"]),
-        "celery-broker": ("python celery", [*queues, "celery_broker"]),
-        "celery-5.3": ("celery-5.3 celery", [*old_celery, "celery_broker"]),
+        "celery-chords": ("python celery", [*queues, "celery_chords"]),
+        "celery-restore": ("python celery", [*queues, "celery_restore"]),
         "celery-5.3-restore": ("celery-5.3 celery", [*old_celery, "celery_restore"]),
         "channels": ("python channels_redis", [*queues, "channels"]),
-        "rq": ("python rq", [*queues, "rq"]),
-        "bullmq": ("node bullmq", ["node", tools / "node/bullmq.mjs"]),
-        "sidekiq": ("debian ruby-sidekiq", [*jobs, "sidekiq"]),
-        **{name: ("python huey", [*jobs, name]) for name in ("huey", "huey-priority")},
-        "huey-acks": ("python huey", [*queues, "huey_acks"]),
+        **{name: (package, [*jobs, name, "--ports"]) for name, package in job_queues.items()},
         **{name: ("debian redis-tools", [*cli, name]) for name in ("scan", "bigkeys", "pipe", "stat", "rdb")},
         "migrate": ("debian redis-server", [*cli, "migrate"]),
         "exporter": ("exporter prometheus-redis-exporter", [*cli, "exporter"]),
@@ -103,38 +122,54 @@ def version(tools, package):
     return re.search(r"\t(?:\d+:)?(\d+\.\d+)", subprocess.check_output(query, text=True))[1]
 
 
+class Expectation(NamedTuple):
+    outcome: str
+    # A part of the error, or the labels of a hidden refusal.
+    detail: str = ""
+
+
+def expectation(cell):
+    if cell == "yes":
+        return Expectation(WORKS)
+    if match := re.fullmatch(r"(no|\*\*strands work\*\*): `([^`]+)`", cell):
+        return Expectation(LOUD if match[1] == "no" else STRANDS, match[2])
+    if match := re.fullmatch(r"\*\*silently wrong\*\*: `(\w+)`, `(\w+)`", cell):
+        return Expectation(HIDDEN, f'{{command="{match[1]}",reason="{match[2]}"}}')
+    sys.exit(f"{PAGE.name}: `{cell}` is not an outcome")
+
+
 def documented():
-    """For each name: the version, and if it does not work, the start of the error or the labels of the hidden refusal."""
-    outcome = r"(?:yes \||no \| `([^`]+)`|`(\w+)`, `(\w+)` \|)"
-    rows = re.findall(rf"^\|[^|]+\| (\S+) \| {outcome}[^|]*\| `(\S+)` \|$", PAGE.read_text(), re.MULTILINE)
-    labels = '{{command="{}",reason="{}"}}'.format
-    return {name: (release, error, command and labels(command, reason)) for release, error, command, reason, name in rows}
+    """For each name: the version, and the expectation in each mode."""
+    rows = re.findall(r"^\|[^|]+\| (\S+) \| ([^|]+) \| ([^|]+) \|[^|]*\| `(\S+)` \|$", PAGE.read_text(), re.MULTILINE)
+    return {name: (release, dict(zip(MODES, map(expectation, cells), strict=True))) for release, *cells, name in rows}
 
 
-def refusals(ports, labels):
-    """Sums a series of kvasir_redis_refusals_total over the nodes with these Redis ports."""
-    opener, total = urllib.request.build_opener(urllib.request.ProxyHandler({})), 0
+def metrics(ports, prefix):
+    """Sums each series that begins with `prefix` over the nodes with these Redis ports."""
+    opener, totals = urllib.request.build_opener(urllib.request.ProxyHandler({})), Counter()
     for port in ports:
-        with opener.open(f"http://127.0.0.1:{port - 100}/metrics", timeout=PATIENCE) as page:
-            lines = page.read().decode().splitlines()
-        total += sum(float(line.split()[1]) for line in lines if line.startswith(f"kvasir_redis_refusals_total{labels}"))
-    return total
+        with opener.open(f"http://127.0.0.1:{port - 100}/metrics", timeout=TIMEOUT) as page:
+            for line in page.read().decode().splitlines():
+                if line.startswith(prefix):
+                    series, value = line.removeprefix(prefix).rsplit(" ", 1)
+                    totals[series] += float(value)
+    return totals
 
 
 def request(port, command):
-    with socket.create_connection(("127.0.0.1", port), PATIENCE) as connection:
+    with socket.create_connection(("127.0.0.1", port), TIMEOUT) as connection:
         connection.sendall(f"{command}\r\n".encode())
         return connection.makefile().readline().strip()
 
 
 @contextmanager
-def process_group(command, log, **options):
+def process_group(command, log, stop=signal.SIGTERM, **options):
     child = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=log, stderr=log, start_new_session=True, **options)
     try:
         yield child
     finally:
         with suppress(ProcessLookupError):
-            os.killpg(child.pid, signal.SIGTERM)
+            os.killpg(child.pid, stop)
         child.wait()
 
 
@@ -143,29 +178,32 @@ class Server(NamedTuple):
     child: subprocess.Popen
     log: Path
 
-    def expect(self, text):
-        deadline = time.monotonic() + PATIENCE
-        while text not in (output := self.log.read_text()):
+    def expect(self, text, offset=0):
+        deadline = time.monotonic() + TIMEOUT
+        while text not in (output := self.log.read_text()[offset:]):
             if self.child.poll() is not None or time.monotonic() > deadline:
                 sys.exit(f"{self.child.args[0]} did not print `{text}`. try: another --base-port\n{output}")
             time.sleep(0.05)
 
     def order(self, command, reply):
+        offset = len(self.log.read_text())
         self.child.stdin.write(f"{command}\n".encode())
         self.child.stdin.flush()
-        self.expect(reply)
+        self.expect(reply, offset)
 
 
 @contextmanager
-def server(kvasir, base_port):
-    """Yields a server with three ports: those of `kvasir dev`, or without `kvasir` that of one Redis."""
+def server(program, base_port, mode):
+    """Yields a server with three ports: those of `kvasir dev` in one of MODES, or that of one Redis, `synced` or `volatile`."""
     with tempfile.TemporaryDirectory() as folder, open(f"{folder}/log", "w") as log:
-        if kvasir:
+        if mode in MODES:
             ports, ready = [base_port + 300 + node for node in range(3)], "nodes are ready"
-            command = [kvasir, "dev", "--base-port", str(base_port)]
+            default = f"redis.serial_by_default={str(mode == 'serial').lower()}"
+            command = [program, "dev", "--base-port", str(base_port), "--set", default]
         else:
             ports, ready = [base_port + 300] * 3, "Ready to accept connections"
-            command = ["redis-server", "--bind", "127.0.0.1", "--port", str(ports[0]), "--save", "", "--dir", folder]
+            command = [program, "--bind", "127.0.0.1", "--port", str(ports[0]), "--save", "", "--dir", folder]
+            command += ["--appendonly", "yes", "--appendfsync", "always"] if mode == "synced" else []
         with process_group(command, log) as child:
             started = Server(ports, child, Path(log.name))
             # Not by connecting: the port could be that of another server, which would then be flushed.
@@ -181,20 +219,56 @@ def run(command, error, tools):
     with tempfile.TemporaryFile("w+", errors="replace") as log:
         status = None
         with process_group(command, log, env=environment) as child, suppress(subprocess.TimeoutExpired):
-            status = child.wait(PATIENCE)
+            status = child.wait(TIMEOUT)
         log.seek(0)
         output = log.read()
     if "AssertionError" in output:
         return WRONG, output
     if status in (0, None):
         return WORKS if status == 0 else "HANGS", output
-    return LOUD if error and error in output else "FAILS", output
+    if not error or error not in output:
+        return "FAILS", output
+    return STRANDS if STRANDED in output else LOUD, output
+
+
+def run_table(arguments, mode, scenarios, page):
+    """Prints the outcome of each scenario in one mode, and returns what differs from the page."""
+    outcomes, problems, started = [], [], time.monotonic()
+    with server(arguments.kvasir if mode in MODES else "redis-server", arguments.base_port, mode) as (ports, *_):
+        nodes = ports if mode in MODES else []
+        for name, (_, command) in scenarios.items():
+            if (reply := request(ports[0], "FLUSHALL")) != "+OK":
+                sys.exit(f"FLUSHALL before {name}: {reply}")
+            release, expectations = page[name]
+            expected, detail = expectations.get(mode, Expectation(WORKS))
+            began, before = time.monotonic(), metrics(nodes, REFUSALS)
+            outcome, output = run([*command, *map(str, ports)], detail, arguments.tools)
+            refused = metrics(nodes, REFUSALS) - before
+            if outcome == WRONG and detail in refused:
+                outcome = HIDDEN
+            if outcome == WORKS and refused:
+                outcome = "RAISES AN ALERT"
+            print(f"{name:22} {release:8} {outcome:16}{time.monotonic() - began:5.1f} s", flush=True)
+            outcomes.append(outcome)
+            if outcome != expected:
+                problems.append(f"{name}, {mode}: {outcome}, expected: {expected}" + f" with `{detail}`" * bool(detail))
+            if outcome != expected or arguments.verbose:
+                # Without the stack frames of Java and Node.js, which would bury the message.
+                lines = [line for line in output.splitlines() if not line.lstrip().startswith("at ")]
+                lines += [f"{REFUSALS}{labels} grew by {count:.0f}" for labels, count in refused.items()]
+                print("".join(f"    {line[:400]}\n" for line in lines[-40:]), end="")
+    counts = ", ".join(f"{outcome}: {count}" for outcome, count in Counter(outcomes).most_common())
+    print(f"{counts}, in {time.monotonic() - started:.0f} s")
+    return problems
 
 
 def main():
-    parser = argparse.ArgumentParser(prog="tests/run applications", description=__doc__.splitlines()[0])
+    epilog = "With --rates it instead measures the job queues beside Valkey: see --rates --help."
+    parser = argparse.ArgumentParser(prog="tests/run applications", description=__doc__.splitlines()[0], epilog=epilog)
     parser.add_argument("names", nargs="*", metavar="NAME", help="from the last column of the page; all by default")
-    parser.add_argument("--redis", action="store_true", help="check the scenarios against Redis, where all must work")
+    servers = parser.add_mutually_exclusive_group()
+    servers.add_argument("--mode", choices=MODES, help="run only in this mode of Kvasir; both by default")
+    servers.add_argument("--redis", action="store_true", help="check the scenarios against Redis, where all must work")
     parser.add_argument("--kvasir", metavar="FILE", help="use this binary instead of building one")
     parser.add_argument("--base-port", type=int, default=18100, help="as in `kvasir dev`")
     parser.add_argument("--verbose", action="store_true", help="show the output of every scenario")
@@ -205,30 +279,17 @@ def main():
         parser.error(f"unknown: {' '.join(sorted(unknown))}. try: {' '.join(scenarios)}")
     if unmatched := set(scenarios) ^ set(page):
         sys.exit(f"{PAGE.name} needs one row for each scenario; these differ: {' '.join(sorted(unmatched))}")
-    outcomes, problems = [], []
-    with server(None if arguments.redis else arguments.kvasir, arguments.base_port) as (ports, *_):
-        for name, (package, command) in scenarios.items():
-            if arguments.names and name not in arguments.names:
-                continue
-            if (reply := request(ports[0], "FLUSHALL")) != "+OK":
-                sys.exit(f"FLUSHALL before {name}: {reply}")
-            (release, error, hidden), installed, began = page[name], version(arguments.tools, package), time.monotonic()
-            expected = WORKS if arguments.redis else HIDDEN if hidden else LOUD if error else WORKS
-            counted = expected == HIDDEN and refusals(ports, hidden)
-            outcome, output = run([*command, *map(str, ports)], error, arguments.tools)
-            if (outcome, expected) == (WRONG, HIDDEN) and refusals(ports, hidden) > counted:
-                outcome = HIDDEN
-            print(f"{name:22} {installed:8} {outcome:16}{time.monotonic() - began:5.1f} s", flush=True)
-            outcomes.append(outcome)
-            if outcome != expected:
-                problems.append(f"{name}: {outcome}, expected: {expected}" + f" with `{error}`" * (expected == LOUD))
-            if installed != release:
-                problems.append(f"{name}: {installed} is installed, but {PAGE.name} says {release}")
-            if outcome != expected or arguments.verbose:
-                # Without the stack frames of Java and Node.js, which would bury the message.
-                lines = [line for line in output.splitlines() if not line.lstrip().startswith("at ")]
-                print("".join(f"    {line[:400]}\n" for line in lines[-40:]), end="")
-    print(", ".join(f"{outcome}: {outcomes.count(outcome)}" for outcome in dict.fromkeys([WORKS, LOUD, *outcomes])))
+    scenarios = {name: scenario for name, scenario in scenarios.items() if name in (arguments.names or scenarios)}
+    problems = []
+    for name, (package, _) in scenarios.items():
+        release, expectations = page[name]
+        if (installed := version(arguments.tools, package)) != release:
+            problems.append(f"{name}: {installed} is installed, but {PAGE.name} says {release}")
+        if expectations["serial"].outcome not in (WORKS, LOUD):
+            problems.append(f"{name}: in the mode serial, a library must work or fail loudly")
+    for mode in ["volatile"] if arguments.redis else [arguments.mode] if arguments.mode else MODES:
+        print(f"\nKvasir in the mode {mode}:" if mode in MODES else "Redis:", flush=True)
+        problems += run_table(arguments, mode, scenarios, page)
     sys.exit("\n".join(problems) or 0)
 
 

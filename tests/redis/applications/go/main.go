@@ -1,17 +1,9 @@
-// A lock of bsm/redislock has one holder at a time, with contenders on all nodes. Arguments: the ports.
+// The scenarios for libraries of Go. Arguments: a name, and the ports if it is not one of ../jobs.py.
 package main
 
 import (
-	"context"
-	"errors"
 	"log"
 	"os"
-	"sync"
-	"sync/atomic"
-	"time"
-
-	"github.com/bsm/redislock"
-	"github.com/redis/go-redis/v9"
 )
 
 func check(right bool, otherwise string) {
@@ -27,44 +19,18 @@ func must(err error) {
 }
 
 func main() {
-	ctx := context.Background()
-	var nodes []*redislock.Client
-	for _, port := range os.Args[1:] {
-		nodes = append(nodes, redislock.New(redis.NewClient(&redis.Options{Addr: "127.0.0.1:" + port})))
+	switch os.Args[1] {
+	case "redislock":
+		singleLock(os.Args[2:])
+	case "redislock-multi":
+		severalLocks(os.Args[2:])
+	case "push":
+		pushTasks()
+	case "work":
+		runTasks()
+	case "unfinished":
+		countUnfinishedTasks()
+	default:
+		log.Fatal("unknown scenario: ", os.Args[1])
 	}
-	waiting := &redislock.Options{RetryStrategy: redislock.LinearBackoff(10 * time.Millisecond)}
-
-	var holders atomic.Int32
-	var contenders sync.WaitGroup
-	for contender := range 6 {
-		contenders.Go(func() {
-			for range 20 {
-				lock, err := nodes[contender%len(nodes)].Obtain(ctx, "turns", time.Minute, waiting)
-				must(err)
-				check(holders.Add(1) == 1, "two holders")
-				time.Sleep(5 * time.Millisecond)
-				holders.Add(-1)
-				must(lock.Release(ctx))
-			}
-		})
-	}
-	contenders.Wait()
-
-	first, err := nodes[0].Obtain(ctx, "brief", time.Second, nil)
-	must(err)
-	must(first.Refresh(ctx, time.Minute, nil))
-	time.Sleep(1100 * time.Millisecond)
-	left, err := first.TTL(ctx)
-	must(err)
-	check(left > 30*time.Second && left < time.Minute, "a refreshed lock has the wrong TTL")
-	_, err = nodes[1].Obtain(ctx, "brief", time.Minute, nil)
-	check(errors.Is(err, redislock.ErrNotObtained), "a refreshed lock was not kept")
-
-	must(first.Refresh(ctx, 100*time.Millisecond, nil))
-	time.Sleep(200 * time.Millisecond)
-	second, err := nodes[2].Obtain(ctx, "brief", time.Minute, nil)
-	check(!errors.Is(err, redislock.ErrNotObtained), "a lock outlived its TTL")
-	must(err)
-	check(errors.Is(first.Release(ctx), redislock.ErrLockNotHeld), "a former holder released the lock")
-	must(second.Release(ctx))
 }

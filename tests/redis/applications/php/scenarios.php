@@ -127,6 +127,18 @@ function symfony_tags(array $ports): void
         }
     });
     tags($first, $second);
+
+    // One script deletes all items of a tag, without declaring them.
+    $keys = array_map(fn ($number) => "key$number", range(1, 6000));
+    foreach ($first->getItems($keys) as $item) {
+        $first->saveDeferred($item->set(1)->tag('many'));
+    }
+    $first->commit();
+    $first->save($first->getItem('other')->set(1)->tag('few'));
+    $hits = fn () => count(array_filter([...$second->getItems([...$keys, 'other'])], fn ($item) => $item->isHit()));
+    check($hits() === 6001, 'items are missing');
+    $first->invalidateTags(['many']);
+    check(($left = $hits()) === 1, "invalidateTags() left $left items instead of one");
 }
 
 function symfony_lock(array $ports): void

@@ -36,6 +36,16 @@ def moving_window(urls):
     assert [limiter.hit(brief, "user") for limiter in limiters[:2]] == [True, False], "the window did not move"
 
 
+def sliding_window(urls):
+    from limits import parse
+    from limits.storage import storage_from_string
+    from limits.strategies import SlidingWindowCounterRateLimiter
+
+    limiters, daily = [SlidingWindowCounterRateLimiter(storage_from_string(url)) for url in urls], parse("100/day")
+    admitted = sum(concurrently(lambda turn: limiters[turn % 3].hit(daily, "user"), 300))
+    assert admitted == 100, f"a limit of 100 admitted {admitted}"
+
+
 def pyrate_limiter(urls):
     from pyrate_limiter import Duration, Limiter, Rate, RedisBucket
 

@@ -1,12 +1,16 @@
 """Libraries that pass work or messages from a client on one node to one on another. Arguments: a function, the ports."""
 
 import asyncio
-import multiprocessing.connection
+import multiprocessing
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
 import redis
+
+# As in ../run.py.
+STRANDED = "accepted work was never done"
 
 
 @contextmanager
@@ -44,82 +48,90 @@ def celery_results(urls):
     assert worker.AsyncResult(slow.id).state == "PENDING", "a result survived forget()"
 
 
-def celery_broker(urls):
-    from celery import Celery
+@contextmanager
+def celery_worker(url, **options):
+    """Yields the process of a worker that runs one task at a time."""
 
     def work():
-        app = Celery(broker=urls[1])
-
-        @app.task(name="double")
-        def double(number):
-            sender.send(number * 2)
-
-        worker = app.Worker(pool="solo")
+        worker = celery_application(url, **options).Worker(pool="solo", quiet=True, without_mingle=True)
         worker.start()
         sys.exit(worker.exitcode)
 
-    with accepted("sending a task"):
-        Celery(broker=urls[0]).send_task("double", (21,))
-    results, sender = multiprocessing.Pipe()
-    worker = multiprocessing.get_context("fork").Process(target=work, daemon=True)
-    worker.start()
-    if results not in multiprocessing.connection.wait([results, worker.sentinel]):
-        worker.join()
-        assert worker.exitcode and redis.from_url(urls[2]).llen("celery") == 1, "the worker did not fail at its start"
-        sys.exit("the worker ended")
-    worker.kill()
-    assert results.recv() == 42
+    process = multiprocessing.get_context("fork").Process(target=work)
+    process.start()
+    try:
+        yield process
+    finally:
+        process.kill()
+        process.join()
+
+
+def celery_application(url, backend=None, **transport):
+    from celery import Celery
+
+    app = Celery(broker=url, backend=backend, broker_transport_options=transport)
+
+    @app.task(name="double", shared=False)
+    def double(number):
+        return number * 2
+
+    @app.task(name="total", shared=False)
+    def total(numbers):
+        return sum(numbers)
+
+    @app.task(name="note", shared=False)
+    def note(name):
+        redis.from_url(url).rpush("ran", name)
+
+    return app
+
+
+def wait_for(is_done, workers, otherwise):
+    deadline = time.monotonic() + 60
+    while not is_done():
+        if not all(worker.is_alive() for worker in workers):
+            sys.exit(f"a worker ended, and {STRANDED}")
+        assert time.monotonic() < deadline, otherwise
+        time.sleep(0.1)
+
+
+def celery_chords(urls):
+    """Two workers count the finished parts of each chord, and the last part starts the callback."""
+    from celery import chord
+
+    with celery_worker(urls[1], backend=urls[1]) as first, celery_worker(urls[2], backend=urls[2]) as second:
+        app = celery_application(urls[0], backend=urls[0])
+        with accepted("sending chords"):
+            parts = [[app.signature("double", (number,)) for number in range(size)] for size in range(1, 11)]
+            results = [chord(header, app=app)(app.signature("total")) for header in parts]
+        wait_for(lambda: all(result.ready() for result in results), [first, second], "a callback did not run")
+        assert (totals := [result.get() for result in results]) == [size * (size - 1) for size in range(1, 11)], totals
 
 
 def celery_restore(urls):
-    """A worker that stops gives back the tasks that it has fetched ahead."""
-    from celery import Celery
+    """The tasks that a worker has fetched ahead run once on another, after it was stopped and after it was killed."""
+    client = redis.from_url(urls[2])
+    with accepted("sending tasks"):
+        for name in range(10):
+            celery_application(urls[0]).send_task("note", (name,), countdown=600)
+    with celery_worker(urls[1]) as stopped:
+        wait_for(lambda: client.hlen("unacked") == 10, [stopped], "the worker did not fetch the tasks")
+        time.sleep(1)
+        stopped.terminate()
+        stopped.join()
+    assert (client.llen("celery"), client.hlen("unacked")) == (10, 0), "the tasks did not return to their queue"
 
-    client, app = redis.from_url(urls[2]), Celery(broker=urls[1])
-
-    @app.task(name="later")
-    def later():
-        pass
-
-    Celery(broker=urls[0]).send_task("later", countdown=600)
-    worker = multiprocessing.get_context("fork").Process(target=lambda: app.Worker(pool="solo").start(), daemon=True)
-    worker.start()
-    while worker.is_alive() and not client.hlen("unacked"):
-        time.sleep(0.1)
-    time.sleep(1)
-    if not worker.is_alive():
-        sys.exit("the worker ended by itself")
-    worker.terminate()
-    worker.join()
-    assert client.llen("celery") == 1, "the task did not return to its queue"
-
-
-def huey_acks(urls):
-    from huey import RedisHuey
-
-    producer, consumer = (RedisHuey(url=url, acks=True).storage for url in urls[:2])
-    with accepted("enqueueing"):
-        producer.enqueue(b"job")
-    try:
-        assert consumer.reserve()[0] == b"job"
-    except redis.ResponseError:
-        assert producer.queue_size() == 1, "the worker failed after it took the job"
-        raise
-
-
-def rq(urls):
-    from rq import Queue, SimpleWorker
-
-    queue = Queue(connection=redis.from_url(urls[0]))
-    with accepted("enqueueing"):
-        job = queue.enqueue("math.sqrt", 49)
-    try:
-        # This worker needs no blocking pop and no move, so it is the one that could take a job and then fail.
-        SimpleWorker(["default", "other"], connection=redis.from_url(urls[1])).work(burst=True)
-    except Exception:
-        assert queue.job_ids == [job.id], "the worker failed after it took the job"
-        raise
-    assert job.get_status() == "finished" and job.return_value() == 7
+    client.delete("celery")
+    with celery_worker(urls[1]) as killed:
+        wait_for(lambda: client.pubsub_numpat(), [killed], "the worker did not start")
+        for name in range(10):
+            celery_application(urls[0]).send_task("note", (name,), countdown=4)
+        wait_for(lambda: client.hlen("unacked") == 10, [killed], "the worker did not fetch the tasks")
+    assert not client.exists("ran"), "the tasks ran before they were due"
+    time.sleep(4)
+    with celery_worker(urls[2], visibility_timeout=3) as successor:
+        wait_for(lambda: client.llen("ran") >= 10 and not client.exists("unacked"), [successor], "the tasks were not restored")
+    assert (ran := sorted(map(int, client.lrange("ran", 0, -1)))) == list(range(10)), ran
 
 
 def channels(urls):
@@ -131,7 +143,16 @@ def channels(urls):
             await first.group_add("room", channel)
             await second.send(channel, {"type": "one"})
             await second.group_send("room", {"type": "all"})
-        assert [await first.receive(channel) for _ in range(2)] == [{"type": "one"}, {"type": "all"}]
+        try:
+            assert [await first.receive(channel) for _ in range(2)] == [{"type": "one"}, {"type": "all"}]
+        except redis.ResponseError as error:
+            sys.exit(f"{STRANDED}: {error}")
+        # With members in two processes, one script writes to a key of each.
+        other = await second.new_channel()
+        await second.group_add("room", other)
+        received = asyncio.gather(first.receive(channel), second.receive(other))
+        await first.group_send("room", {"type": "both"})
+        assert await received == [{"type": "both"}] * 2
 
     asyncio.run(chat(*(RedisChannelLayer(hosts=[url]) for url in urls[:2])))
 
@@ -142,12 +163,15 @@ def redis_lock(urls):
     first, second = (Lock(redis.from_url(url), "report") for url in urls[:2])
     with accepted("acquiring"):
         assert first.acquire() and not second.acquire(blocking=False), "not exactly one holder"
+    # The release wakes this waiter through a list.
+    waiter = ThreadPoolExecutor(1).submit(second.acquire, timeout=3)
+    time.sleep(0.3)
     try:
         first.release()
     except redis.ResponseError:
         assert second.locked(), "a release that failed took effect"
         raise
-    assert second.acquire(blocking=False), "the lock was not released"
+    assert waiter.result(), "the lock did not pass to the waiter"
 
 
 globals()[sys.argv[1]]([f"redis://127.0.0.1:{port}" for port in sys.argv[2:]])
