@@ -4,6 +4,8 @@ import json
 import os
 import select
 import shutil
+import socket
+import ssl
 import subprocess
 import time
 
@@ -63,6 +65,16 @@ class Cluster:
         """Ignores the exit code, which reports the cluster's health."""
         command = [self.kvasir, "status", "-o", "json", "--admin", f"https://127.0.0.1:{BASE_PORT + 200 + node}"]
         return json.loads(subprocess.run(command, env=self.env, capture_output=True, timeout=90).stdout)
+
+    def redis(self, database, command):
+        """Runs a command on the Redis port of the first node, and returns the last line of its reply."""
+        tls = ssl.create_default_context(cafile=self.env["KVASIR_CA"])
+        with tls.wrap_socket(socket.create_connection(("127.0.0.1", BASE_PORT + 300), 60), server_hostname="127.0.0.1") as port:
+            port.sendall(f"AUTH {self.token.read_text().strip()}\r\nSELECT {database}\r\n{command}\r\n".encode())
+            with port.makefile(encoding="latin-1") as replies:
+                *setup, line = (replies.readline().strip() for _ in range(3))
+                assert setup == ["+OK", "+OK"], setup
+                return replies.readline().strip() if line.startswith("$") and line != "$-1" else line
 
     def heal(self):
         self.console("heal")

@@ -6,6 +6,7 @@ import shutil
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 from balancer import Balancer
 from cluster import BASE_PORT, until
@@ -337,6 +338,86 @@ def carts_locks_and_watches_survive_a_kill_and_a_partition(cluster, libraries):
         client("put", "setting", value="last", context=client("get", "setting", r="all")["context"])
         assert len(watcher.receive()["seen"]) > 2
         print(f"  {library.name}: {len(words)} cart changes, {len(spans)} lock turns")
+
+
+def read_and_write_beside_redis(client, redis):
+    assert client("get", "greeting")["values"] == []
+    client("put", "greeting", value="hello", ttl=600)
+    assert redis("GET greeting") == "hello" and 500 < int(redis("TTL greeting").removeprefix(":")) <= 600
+    assert redis("APPEND greeting !") == ":6"
+    entry = client("get", "greeting")
+    assert entry["values"] == ["hello!"] and f":{entry['expires_ms']}" == redis("PEXPIRETIME greeting")
+    client("put", "greeting", value="\x00\xfe")
+    assert client("get", "greeting")["values"] == ["\x00\xfe"] and redis("TTL greeting") == ":-1"
+    client("delete", "greeting")
+    assert client("get", "greeting")["values"] == [] and redis("EXISTS greeting") == ":0"
+
+    assert redis("HSET user name Ada") == ":1"
+    assert [json.loads(value) for value in client("get", "user")["values"]] == [{"type": "hash", "value": {"name": "Ada"}}]
+    client("put", "user", value="Grace")
+    assert redis("GET user") == "Grace"
+
+
+def use_conditions_beside_redis(client, redis):
+    refused = {"error": "ConditionFailedError", "code": "precondition_failed", "may_be_stored": False}
+    created = client("put", "leader", value="ada", if_absent=True)["etag"]
+    assert client.attempt("put", "leader", value="bob", if_absent=True) == refused and redis("SETNX leader bob") == ":0"
+    replaced = client("put", "leader", value="bob", if_match=created)["etag"]
+    assert client("get", "leader")["etag"] == replaced != created
+    assert client.attempt("delete", "leader", if_match=created) == refused
+    # The same value with another version.
+    assert redis("SET leader bob") == "+OK"
+    assert client.attempt("put", "leader", value="eve", if_match=replaced) == refused
+    client("delete", "leader", if_match=client("get", "leader")["etag"])
+    assert redis("EXISTS leader") == ":0"
+
+    client.send("add", "sold", times=10)
+    for _ in range(10):
+        redis("INCR sold")
+    assert client.receive() == {} and redis("GET sold") == "20"
+    assert are_in_turn([client("hold", "lock", seconds=0.05) for _ in range(3)])
+
+
+def list_beside_redis(client, redis):
+    keys = sorted(f"page:{number}" for number in range(1200))
+    assert redis(f"MSET {' '.join(f'{key} {key}' for key in keys[:1000])}") == "+OK"
+    items = [{"op": "put", "bucket": client.bucket, "key": key, "value": key} for key in keys[1000:]]
+    assert not [result for result in client("batch", items=items)["results"] if "error" in result]
+    assert client("keys", prefix="page:")["keys"] == keys
+    assert redis(f"DEL {' '.join(keys[2:])}") == ":1198" and redis("RPUSH page:list a b") == ":2"
+    found = {key: entry["values"] for key, entry in client("entries", prefix="page:").items()}
+    assert [json.loads(value) for value in found.pop("page:list")] == [{"type": "list", "value": ["a", "b"]}]
+    assert found == {key: [key] for key in keys[:2]}
+
+
+def watch_beside_redis(client, redis, watcher):
+    client("put", "setting", value="first")
+    watcher.send("watch", "setting", until="last")
+    changes = [lambda: redis("SET setting second"), lambda: client("delete", "setting"), lambda: redis("APPEND setting last")]
+    for change in changes:
+        # A watch skips a value that is replaced before it has read it.
+        time.sleep(2)
+        change()
+    changed = time.monotonic()
+    assert watcher.receive()["seen"] == [["first"], ["second"], [], ["last"]]
+    assert time.monotonic() < changed + 10, "the watch was not notified, and read only at the end of its wait"
+
+
+@scenario
+def keys_of_a_serial_database_are_shared_with_redis_clients(cluster, libraries):
+    def check(database):
+        library, redis = libraries[database]._replace(name=f"redis-{database}"), partial(cluster.redis, database)
+        client, watcher = cluster.agent(library), cluster.agent(library)
+        assert watcher("keys")["keys"] == []
+        read_and_write_beside_redis(client, redis)
+        use_conditions_beside_redis(client, redis)
+        list_beside_redis(client, redis)
+        watch_beside_redis(client, redis, watcher)
+        assert redis("FLUSHDB") == "+OK" and client("keys")["keys"] == client("get", "setting")["values"] == []
+
+    for database in range(len(libraries)):
+        cluster.run("bucket", "set", f"redis-{database}", "--mode", "serial")
+    in_parallel(check, range(len(libraries)))
 
 
 @scenario
