@@ -11,6 +11,7 @@ import sys
 import time
 import urllib.request
 
+import bitmaps
 import ordered_types
 import redis
 import several_keys
@@ -272,16 +273,6 @@ def ordered_batch(rng, number):
     return [mixed()]
 
 
-def in_transaction(make_batch):
-    """A database of mode `serial` takes a blocking pop only where that does not wait."""
-
-    def make(rng, number):
-        batch = make_batch(rng, number)
-        return [[b"MULTI"], *batch, [b"EXEC"]] if batch[0][0].startswith(b"B") else batch
-
-    return make
-
-
 def compare(peer, ports, protocol, make_batch, rounds, seed):
     rng = random.Random(f"{seed} {protocol}")
     redis_ = Connection(socket.AF_UNIX, peer, protocol)
@@ -312,10 +303,11 @@ def main():
     parser.add_argument("peer", help="the socket of a Redis server")
     parser.add_argument("ports", type=int, nargs="+", help="the Redis ports of the nodes")
     arguments = parser.parse_args()
-    ordered = in_transaction(ordered_batch) if arguments.serial else ordered_batch
     parts = [("strings, hashes and sets", basic_batch, 3, 4000)]
-    parts += [("lists and sorted sets", ordered, protocol, 2500) for protocol in (2, 3)]
-    parts += [("several keys", several_keys.batch, protocol, 2500) for protocol in (2, 3) if arguments.serial]
+    parts += [("lists and sorted sets", ordered_batch, protocol, 2500) for protocol in (2, 3)]
+    if arguments.serial:
+        parts += [("several keys", several_keys.batch, protocol, 2500) for protocol in (2, 3)]
+        parts += [("bitmaps and subsequences", bitmaps.batch, protocol, 1500) for protocol in (2, 3)]
     for types, make_batch, protocol, rounds in parts:
         compare(arguments.peer, arguments.ports, protocol, make_batch, rounds, arguments.seed)
         print(f"{rounds} random commands on {types} returned the same replies as Redis over RESP{protocol}")

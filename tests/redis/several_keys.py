@@ -16,6 +16,18 @@ if not id then return false end
 local tries = redis.call('HINCRBY', 'job:' .. id, 'tries', 1)
 redis.call('ZADD', 'tries', tries, id)
 return {id, tries, redis.call('ZRANGE', 'tries', -2, -1)}"""
+# It lists keys in both ways after a command, and publishes to nobody.
+LIST_KEYS = b"""
+local reply, listed, scanned, cursor = redis.pcall(unpack(ARGV, 2)), redis.call('KEYS', ARGV[1]), {}, '0'
+repeat
+  local page = redis.call('SCAN', cursor, 'MATCH', ARGV[1], 'COUNT', 100)
+  for _, key in ipairs(page[2]) do table.insert(scanned, key) end
+  cursor = page[1]
+until cursor == '0'
+table.sort(listed)
+table.sort(scanned)
+return {listed, scanned, redis.call('DBSIZE'), redis.call('PUBLISH', 'listed', #listed), reply}"""
+PATTERNS = [b"*", b"[lz]?", b"weight:1*", b"sorted", b"none*"]
 
 
 def names(rng: Random) -> Words:
@@ -91,6 +103,36 @@ def command(rng: Random) -> Words:
     )
 
 
+def blocking(rng: Random, timeout: bytes) -> tuple[Words, Words]:
+    """Returns a blocking command, after one that gives it an element unless the key has another type."""
+    kind = rng.choice([LISTS, LISTS, SORTED_SETS])
+    keys = [pick(rng, kind, [*KEYS, b"absent"]) for _ in range(rng.randrange(1, 4))]
+    counted, many, name = [b"%d" % len(keys), *keys], maybe(rng, b"COUNT", count(rng)), rng.choice(NAMES)
+    if kind is SORTED_SETS:
+        pops = [[b"BZPOPMIN", *keys, timeout], [b"BZPOPMAX", *keys, timeout]]
+        pops += [[b"BZMPOP", timeout, *counted, end, *many] for end in (b"MIN", b"MAX")]
+        return [b"ZADD", rng.choice(keys), name, name], rng.choice(pops)
+    ends = [pick(rng, [b"LEFT", b"RIGHT"], [b"UP"]) for _ in range(2)]
+    if rng.random() < 0.5:
+        moves = [[b"BLMOVE", keys[0], keys[-1], *ends, timeout], [b"BRPOPLPUSH", keys[0], keys[-1], timeout]]
+        return [b"RPUSH", keys[0], name], rng.choice(moves)
+    pops = [[b"BLPOP", *keys, timeout], [b"BRPOP", *keys, timeout], [b"BLMPOP", timeout, *counted, ends[0], *many]]
+    return [b"RPUSH", rng.choice(keys), name], rng.choice(pops)
+
+
+def blocking_batch(rng: Random) -> list[Words]:
+    """A blocking command finds an element, is part of a transaction, or times out at once."""
+    chance, emptying = rng.random(), maybe(rng, [b"DEL", rng.choice(LISTS), rng.choice(SORTED_SETS)], chance=0.3)
+    push, words = blocking(rng, pick(rng, [b"0", b"100"] if chance < 0.85 else [b"0.001"], [b"-1", b"soon"]))
+    if chance < 0.55:
+        commands = [push, words]
+    elif chance < 0.85:
+        commands = [[b"MULTI"], words, *maybe(rng, push), words, [b"EXEC"]]
+    else:
+        commands = [words]
+    return [*emptying, *commands, *(read_all(key) for key in dict.fromkeys(words) if key in KEYS)]
+
+
 def read_all(key: bytes) -> Words:
     reads = {b"l": b"LRANGE 0 -1", b"s": b"SMEMBERS", b"z": b"ZRANGE 0 -1 WITHSCORES", b"h": b"HGETALL"}
     name, *rest = reads[key[:1]].split()
@@ -107,7 +149,12 @@ def batch(rng: Random, _number: int) -> list[Words]:
         return [[b"EVAL", REQUEUE, b"2", *rng.sample(LISTS, 2)]]
     if chance < 0.5:
         return [[b"SELECT", b"1"], read_all(key), [b"DEL", key], [b"SELECT", b"0"]]
-    # A script stays in its database, and the replies of these have no order.
-    if chance < 0.6 and b"DB" not in words and words[0] not in (b"MOVE", b"SINTER", b"SUNION", b"SDIFF"):
-        words = [b"EVAL", ANY_COMMAND, b"0", *words]
+    if chance < 0.6:
+        return blocking_batch(rng)
+    if chance < 0.62:
+        return [[b"MULTI"], [b"DBSIZE"], words, [b"KEYS", rng.choice(PATTERNS)], [b"DEL", key], [b"DBSIZE"], [b"EXEC"]]
+    # The replies of these have no order.
+    if chance < 0.72 and words[0] not in (b"SINTER", b"SUNION", b"SDIFF"):
+        script = [LIST_KEYS, b"0", rng.choice(PATTERNS)] if chance < 0.64 else [ANY_COMMAND, b"0"]
+        words = [b"EVAL", *script, *words]
     return [words, read_all(key), [b"LRANGE", b"sorted", b"0", b"-1"]]
