@@ -28,7 +28,7 @@ const CLOSED: &str = "-CLOSED";
 const UNDONE: &str = "kvasir_redis_pops_undone_total";
 
 /// Sends a pipeline. Commands and replies are separated by `; `.
-async fn send(client: &RedisClient, host: usize, lines: &str) -> String {
+pub async fn send(client: &RedisClient, host: usize, lines: &str) -> String {
     let words = |line: &str| line.split(' ').map(|word| Bytes::from(word.to_owned())).collect();
     match client.send(&format!("n{host}:6379"), &Vec::from_iter(lines.split("; ").map(words))).await
     {
@@ -38,7 +38,7 @@ async fn send(client: &RedisClient, host: usize, lines: &str) -> String {
 }
 
 /// Starts a client, which disconnects if it is aborted.
-async fn start(db: &Database, host: usize, lines: &'static str) -> JoinHandle<String> {
+pub async fn start(db: &Database, host: usize, lines: &'static str) -> JoinHandle<String> {
     let client = db.redis_client(Duration::from_secs(600));
     let task = spawn_local(async move { send(&client, host, lines).await });
     sleep(Duration::from_millis(2)).await;

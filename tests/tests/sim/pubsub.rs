@@ -25,17 +25,17 @@ async fn cluster(seed: u64, hosts: usize) -> Sim {
     sim
 }
 
-struct Subscriber(RedisClient, usize);
+pub struct Subscriber(RedisClient, usize);
 
 impl Subscriber {
-    async fn new(sim: &Sim, host: usize, command: &str) -> Self {
+    pub async fn new(sim: &Sim, host: usize, command: &str) -> Self {
         let client = sim.redis_client(10 * SECOND);
         assert!(matches!(send_command(&client, host, command).await, Reply::Array(_)));
         Self(client, host)
     }
 
     /// Collects payloads until none arrives for ten seconds.
-    async fn payloads(&self) -> Vec<String> {
+    pub async fn payloads(&self) -> Vec<String> {
         self.receive().await.0
     }
 

@@ -149,12 +149,9 @@ fn what_would_bypass_the_leader_is_refused() {
         db.json(0, Method::PUT, "/v1/buckets/redis-2", r#"{"mode": "redis"}"#).await;
         sleep_secs(3).await;
         assert_eq!(db.command(0, "SET key 1").await, "OK");
-        for commands in ["BLPOP list 1", "MOVE key 2", "COPY key key DB 2", "MULTI; SELECT 2"] {
+        for commands in ["MOVE key 2", "COPY key key DB 2", "MULTI; SELECT 2"] {
             let reply = script(&db, 0, commands).await;
             assert!(reply.contains("-ERR") && reply.contains("serial"), "{commands}: {reply}");
-        }
-        for method in [Method::GET, Method::PUT, Method::DELETE] {
-            assert_eq!(db.http(1, method, "/v1/kv/redis-0/key", "").await.status, 400);
         }
         let other = db.http(0, Method::PUT, "/v1/buckets/other", r#"{"mode": "serial"}"#).await;
         assert!(other.text().contains("only for the buckets redis-0"), "{}", other.text());

@@ -279,18 +279,3 @@ fn limits_name_a_command_that_works_in_steps_and_are_counted() {
         assert_eq!(last_reply(&db, 2, &[words(&many("SADD s", "#", 0..70_000))]).await, "70000");
     });
 }
-
-#[test]
-fn listing_of_values_refuses_a_collection_instead_of_returning_a_part() {
-    run(async {
-        let db = cluster(37, (3, 3), &[]).await;
-        assert_eq!(db.command(0, "SADD s a").await, "1");
-        assert!(db.http(1, Method::GET, "/v1/kv/redis-0", "").await.text().contains("\"s\""));
-        let refusal = db.http(1, Method::GET, "/v1/kv/redis-0?values=true", "").await;
-        assert!(
-            refusal.status == 400 && refusal.text().contains("redis-0 has a hash"),
-            "{}",
-            refusal.text()
-        );
-    });
-}

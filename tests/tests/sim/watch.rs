@@ -28,7 +28,7 @@ async fn send(
 
 /// Watches for up to a minute with the context of `seen`, and with its ETag if `etag` is set.
 /// Returns the response and its arrival time.
-fn watch(
+pub fn watch(
     sim: &Sim,
     host: usize,
     path: &str,
@@ -47,7 +47,7 @@ fn watch(
 }
 
 /// Makes a change and returns the watcher's response, which must arrive within 100 ms.
-async fn expect_notification<T>(
+pub async fn expect_notification<T>(
     watching: JoinHandle<(HttpResponse, Instant)>,
     change: impl Future<Output = T>,
 ) -> HttpResponse {

@@ -259,11 +259,12 @@ impl RestoreRun<'_> {
         let mut undeclared = Vec::new();
         for (bucket, settings) in &manifest.settings {
             let Some(bucket) = self.target_bucket(manifest, bucket) else { continue };
-            // A restore writes over HTTP, which a database of mode `serial` refuses.
-            let mode = if settings.mode == Mode::Serial { Mode::Redis } else { settings.mode };
+            // The mode `redis` takes the same values, and any bucket can have it.
+            let other = if settings.mode == Mode::Serial { Mode::Redis } else { settings.mode };
+            let mode = if bucket.is_database() { settings.mode } else { other };
             match cluster.buckets.get(&bucket) {
                 None => undeclared.push((bucket, BucketSettings { mode, ..settings.clone() })),
-                Some(existing) if existing.mode == mode => {}
+                Some(existing) if [mode, other].contains(&existing.mode) => {}
                 Some(_) => {
                     return Err(Failure::error(
                         format!(

@@ -163,7 +163,7 @@ impl Leader {
         let bytes = Rc::make_mut(findings).add(lookup, found);
         self.waiting.end_lookup(place, bytes, host.now_ms());
         let job = self.waiting.job_mut(place);
-        if job.bytes > FOUND_MAX_BYTES {
+        if job.bytes > FOUND_MAX_BYTES && job.found.as_ref().is_some_and(|one| one.has_listings()) {
             let refusal = too_large(job, &format!("its listings exceed {FOUND_MAX_BYTES} bytes"));
             self.refuse_waiting(place, refusal);
         } else if self.waiting.bytes() > WAITING_MAX_BYTES {

@@ -1,5 +1,5 @@
 //! Moves a cluster under load from open access, through optional tokens, to required tokens,
-//! without a failed request.
+//! without a failed request, and checks the rights of scripts in the mode `serial`.
 
 use std::cell::{Cell, RefCell};
 use std::path::{Path, PathBuf};
@@ -9,6 +9,8 @@ use std::time::{Duration, Instant};
 use hyper::Method;
 use kvasir_core::access::token::{SecretHash, Token, generate};
 use kvasir_tests::load::http::HttpRequest;
+use kvasir_tests::load::resp::Reply;
+use kvasir_tests::load::{RedisClient, TcpDial};
 use kvasir_tests::process::{Cluster, TIMEOUT, run};
 use tokio::time::sleep;
 
@@ -191,5 +193,66 @@ fn access_control_is_enabled_under_load_and_revokes_promptly() {
             assert!(!log.contains(secret));
         }
         assert!(!is_audited(&["probe"]), "no keys");
+    });
+}
+
+#[test]
+#[ignore = "starts real nodes: tests/run slow"]
+fn leader_checks_each_call_of_a_script_and_clients_see_only_their_user() {
+    run(async {
+        let (dir, token) = (tempfile::tempdir().unwrap(), generate("shop", &[1; 32]).unwrap());
+        let (access, hash) = (
+            access_file(dir.path()),
+            SecretHash::from_secret(Token::parse(&token).unwrap().secret),
+        );
+        access.write(&format!(
+            "users:\n  anonymous: {{cluster: operate, grants: [{{bucket: '*', may: [read, write, admin]}}]}}\n  \
+             shop: {{tokens: ['{hash}'], grants: [{{bucket: redis-0, may: [read, write]}}, \
+             {{bucket: redis-1, may: [read]}}]}}\n"
+        ));
+        let file = format!("access.file={}", access.0.display());
+        let mut cluster =
+            Cluster::on_loopback(&["dc1"; 3], &[&file, "redis.serial_by_default=true"]);
+        cluster.enable_redis();
+        cluster.start_all().await;
+        cluster.form(3, 3).await;
+        let [admin, shop] = [(); 2].map(|()| RedisClient::new(Rc::new(TcpDial), TIMEOUT));
+        let send = async |client: &RedisClient, server: &str, line: &str| {
+            let words = line.split(' ').map(|word| word.to_owned().into()).collect();
+            client.send(server, &[words]).await.expect("a reply").remove(0)
+        };
+        let servers = cluster.redis_servers();
+        for (server, database) in servers.iter().flat_map(|one| (0..3).map(move |at| (one, at))) {
+            send(&admin, server, &format!("SELECT {database}")).await;
+            let reply = send(&admin, server, "SET k 7").await;
+            assert_eq!(reply, Reply::Simple("OK".into()));
+        }
+        for server in &servers {
+            send(&shop, server, &format!("AUTH {token}")).await;
+            for (database, call, is_allowed) in [
+                (0, "'incr','n'", true),
+                (0, "'copy','k','stolen','db',1", false),
+                (1, "'get','k'", true),
+                (1, "'keys','*'", true),
+                (1, "'del','k'", false),
+                (1, "'publish','c','m'", false),
+                (2, "'get','k'", false),
+                (2, "'keys','*'", false),
+            ] {
+                let line =
+                    format!("EVAL redis.call('select',{database})return(redis.call({call})) 0");
+                match send(&shop, server, &line).await {
+                    Reply::Error(text) => assert!(!is_allowed && text.contains("NOPERM"), "{text}"),
+                    reply => assert!(is_allowed, "{line}: {reply:?}"),
+                }
+            }
+        }
+        for (client, count) in [(&shop, 3), (&admin, 6)] {
+            let Reply::Bytes(list) = send(client, &servers[0], "CLIENT LIST").await else {
+                panic!()
+            };
+            assert_eq!(list.iter().filter(|byte| **byte == b'\n').count(), count, "{list:?}");
+        }
+        assert_eq!(send(&shop, &servers[0], "CLIENT KILL TYPE normal").await, Reply::Number(2));
     });
 }

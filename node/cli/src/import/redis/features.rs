@@ -105,7 +105,8 @@ impl SourceFeatures {
             add("geospatial indexes", self.has_run(GEO_COMMANDS), &detail);
         }
         if self.has_run(BITMAP_COMMANDS) {
-            let detail = "the source has run bit commands; the strings are copied, but these fail";
+            let detail = "the source has run bit commands; the strings are copied, but these need \
+                          a database of mode serial";
             add("bitmaps", false, detail);
         }
         let notifications = match &self.notifications {

@@ -119,14 +119,14 @@ impl BucketSettings {
 
     /// Returns the settings that apply. An exact database counts no fallback replicas and has
     /// atomic operations, whatever is stored: Redis replies have no room for a warning. One of mode
-    /// `serial` always needs a majority of a key's owners.
+    /// `serial` is the same, and always needs a majority of a key's owners.
     #[must_use]
     pub fn effective(&self) -> Self {
         let mut settings = self.clone();
         if self.mode == Mode::Serial {
             (settings.r, settings.w) = (ConsistencyLevel::Quorum, ConsistencyLevel::Quorum);
-            settings.sloppy = false;
-        } else if self.is_exact() {
+        }
+        if self.mode == Mode::Serial || self.is_exact() {
             settings.sloppy = false;
             if self.atomic.is_off() {
                 settings.atomic = AtomicMode::Conditional;

@@ -53,7 +53,12 @@ const GROUPS: &[(&str, &str)] = &[
     ),
     ("swapdb", "Kvasir cannot exchange databases. try: MOVE or RENAME in a script"),
     (
-        "wait waitaof replicaof slaveof failover psync sync replconf asking migrate",
+        "wait",
+        "the mode redis acknowledges a write once enough replicas have stored it. try: a database \
+         of mode serial, which counts them",
+    ),
+    (
+        "waitaof replicaof slaveof failover psync sync replconf asking migrate",
         "Kvasir replicates by itself, and acknowledges a write once enough replicas have stored \
          it. try: `kvasir status` for the state of the cluster",
     ),

@@ -9,13 +9,16 @@
 //! Every history must be strictly serializable, and once the faults end, every node must serve.
 //!
 //! `queues` runs scripts on collections with tiny pages through the same faults, and `rivals` checks
-//! that a script ends on a cold cache, whatever other requests do to its keys.
+//! that a script ends on a cold cache, whatever other requests do to its keys. `blocking` runs moves that
+//! wait for an element.
 
+mod blocking;
 mod clients;
 mod deposed;
 mod erasure;
 mod faults;
 mod lagging;
+mod listings;
 mod node;
 mod owners;
 mod partition;

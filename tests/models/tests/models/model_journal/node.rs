@@ -249,10 +249,14 @@ impl World {
             .for_each(|client| client.dead_roots.extend_from_slice(&out.dead_roots));
         for (client, answer) in out.answers {
             match &mut self.queues {
-                Some(jobs) => jobs.finish(client, answer, self.now_ms),
+                Some(jobs) => match jobs.settling.remove(&client) {
+                    Some(lookup) => self.list_settled(node, lookup, answer.result.is_ok()),
+                    None => jobs.finish(client, answer, self.now_ms),
+                },
                 None => self.finish_request(client, answer),
             }
         }
+        out.lookups.into_iter().for_each(|lookup| self.look_up(node, lookup));
         let one = &mut self.nodes[node];
         one.unapplied.extend(out.writes);
         let has_work = one.needs_load || one.applied > 0 || !one.unapplied.is_empty();

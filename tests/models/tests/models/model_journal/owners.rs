@@ -1,11 +1,13 @@
-//! The owners of the keys: loads and stores at a majority, repair, and reclaim.
+//! The owners of the keys: loads, listings and stores at a majority, repair, and reclaim.
+
+use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use kvasir_core::version::{Record, Versioned};
-use kvasir_shard::{Change, Key, Load, Store};
+use kvasir_shard::{Change, Key, Load, Lookup, Store};
 
-use super::Weakness;
 use super::world::{Event, NODES, World, index};
+use super::{Weakness, listings};
 
 const JOB_TIMEOUT_MS: u64 = 700;
 
@@ -14,12 +16,15 @@ pub enum OwnerMessage {
     Read { job: u64, version: u64, key: Key },
     Write { job: u64, version: u64, store: Store },
     Reply { job: u64, record: Bytes },
+    List { job: u64, version: u64 },
+    Listed { job: u64, records: Vec<(Key, Bytes)> },
 }
 
 enum Work {
     /// With the highest record so far.
     Load(Load, Bytes),
     Store(Store),
+    List(Lookup, BTreeMap<Key, Bytes>),
 }
 
 pub struct QuorumJob {
@@ -45,6 +50,10 @@ impl World {
         self.begin(node, Work::Load(load, Bytes::new()));
     }
 
+    pub fn begin_listing(&mut self, node: usize, lookup: Lookup) {
+        self.begin(node, Work::List(lookup, BTreeMap::new()));
+    }
+
     pub fn begin_store(&mut self, node: usize, mut store: Store) {
         if self.weakness == Some(Weakness::CurrentGeneration) {
             store.generation = self.generation;
@@ -64,6 +73,7 @@ impl World {
             Work::Store(store) => {
                 (acceptors.writers(), OwnerMessage::Write { job, version, store: store.clone() })
             }
+            Work::List(..) => (acceptors.readers(), OwnerMessage::List { job, version }),
         };
         // Owners are other nodes than the acceptors as a rule, so they are late by themselves.
         for to in owners.iter().map(|owner| index(*owner)) {
@@ -79,13 +89,23 @@ impl World {
 
     pub fn serve_owner(&mut self, node: usize, from: usize, message: OwnerMessage) {
         let standing = self.standing(node);
-        let (job, record) = match message {
+        let reply = match message {
             _ if self.nodes[node].member.is_none() => return,
             OwnerMessage::Reply { job, record } => return self.count(job, from, &record),
+            OwnerMessage::Listed { job, records } => return self.count_listed(job, from, records),
+            OwnerMessage::List { job, version }
+                if standing.reads && version == standing.version =>
+            {
+                let keys = self.nodes[node].disk.records.iter().filter(|(key, _)| !key.is_page());
+                let records = keys.map(|(key, (record, _))| (key.clone(), record.clone()));
+                OwnerMessage::Listed { job, records: records.collect() }
+            }
             OwnerMessage::Read { job, version, key }
                 if standing.reads && version == standing.version =>
             {
-                (job, self.nodes[node].disk.records.get(&key).cloned().unwrap_or_default().0)
+                let (record, _) =
+                    self.nodes[node].disk.records.get(&key).cloned().unwrap_or_default();
+                OwnerMessage::Reply { job, record }
             }
             OwnerMessage::Write { job, version, store }
                 if standing.stores
@@ -93,11 +113,10 @@ impl World {
                     && store.generation + 1 >= self.generation =>
             {
                 store.changes.into_iter().for_each(|change| self.merge_record(node, change));
-                (job, Bytes::new())
+                OwnerMessage::Reply { job, record: Bytes::new() }
             }
             _ => return,
         };
-        let reply = OwnerMessage::Reply { job, record };
         self.transmit(node, from, || Event::Owner { from: node, message: reply.clone() });
     }
 
@@ -107,6 +126,16 @@ impl World {
         if merged != stored.0 {
             *stored = (merged, self.generation);
         }
+    }
+
+    fn count_listed(&mut self, id: u64, from: usize, records: Vec<(Key, Bytes)>) {
+        if let Some(QuorumJob { work: Work::List(_, merged), .. }) = self.jobs.get_mut(&id) {
+            for (key, record) in records {
+                let known = merged.entry(key).or_default();
+                *known = merge(known, &record);
+            }
+        }
+        self.count(id, from, &Bytes::new());
     }
 
     fn count(&mut self, id: u64, from: usize, record: &Bytes) {
@@ -122,6 +151,7 @@ impl World {
                     || self.weakness == Some(Weakness::LoadOne)
                     || acceptors.is_read_majority(has_replied)
             }
+            Work::List(..) => acceptors.is_read_majority(has_replied),
             Work::Store(_) => {
                 self.weakness == Some(Weakness::StoreOne)
                     || acceptors.is_write_majority(has_replied)
@@ -137,6 +167,10 @@ impl World {
         self.with_member(job.node, |member, host| match job.work {
             Work::Load(load, record) => {
                 member.loaded(&load, has_majority.then_some(record).ok_or_else(String::new), host);
+            }
+            Work::List(lookup, records) => {
+                let found = has_majority.then(|| listings::find(&lookup, records));
+                member.found(lookup, found.ok_or_else(String::new), host);
             }
             Work::Store(Store { changes, ticket, .. }) => {
                 changes

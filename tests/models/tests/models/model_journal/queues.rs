@@ -10,7 +10,7 @@ use bytes::Bytes;
 use kvasir_commands::{Outcome, Reply, RequestBuilder, find};
 use kvasir_core::version::Versioned;
 use kvasir_journal::planted::{Bug, plant};
-use kvasir_shard::{Failure, Key, RequestResult};
+use kvasir_shard::{Failure, Key, Lookup, RequestResult};
 
 use super::owners::merge;
 use super::world::{END_MS, Event, FAULT_FREE_MS, FAULTS_END_MS, NODES, World};
@@ -23,6 +23,10 @@ const TAKE: &str = "local id = redis.call('rpop', 'active') or 0
     local data = redis.call('hget', 'job:' .. id, 'data') or 0
     redis.call('del', 'job:' .. id)
     return {tonumber(id), tonumber(data), redis.call('zadd', 'done', id, ARGV[1])}";
+const LIST: &str = "local ids = redis.call('keys', 'job:*')
+    for at, key in ipairs(ids) do ids[at] = tonumber(key:sub(5)) end
+    table.sort(ids)
+    return ids";
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -31,6 +35,8 @@ enum Step {
     Move,
     Take,
     Trim,
+    /// Lists the keys of the jobs.
+    List,
     /// Renames the set of finished jobs over the last such set.
     Archive,
     /// Replaces the waiting jobs by a string, without reading them, and deletes that.
@@ -55,6 +61,7 @@ impl Step {
         match self {
             Self::Add(copies) => script(ADD, &[number, copies]),
             Self::Take => script(TAKE, &[number]),
+            Self::List => script(LIST, &[]),
             Self::Move => lines("lmove wait active left left"),
             Self::Trim => lines("ltrim wait -4 -1; lrange wait 0 -1"),
             Self::Archive => lines("zrange done 0 -1; zadd done 0 none; rename done old"),
@@ -79,6 +86,7 @@ impl Step {
                 state.done.insert((id, number.to_string()));
                 vec![id, state.jobs.remove(&id).unwrap_or(0), 1]
             }
+            Self::List => state.jobs.keys().copied().collect(),
             Self::Trim => {
                 state.wait.drain(..state.wait.len().saturating_sub(4));
                 state.wait.iter().copied().collect()
@@ -111,7 +119,9 @@ pub fn request(commands: Vec<Vec<String>>) -> RequestBuilder {
 
 pub struct Sent {
     step: Option<Step>,
-    start_ms: u64,
+    /// Its number at its sender.
+    pub number: u64,
+    pub start_ms: u64,
     /// The numbers in its replies, and when those arrived.
     pub end: Option<(Result<Vec<u64>, Failure>, u64)>,
 }
@@ -120,6 +130,8 @@ pub struct Sent {
 pub struct Queues {
     pub sent: Vec<Sent>,
     pub dead_roots: Vec<Bytes>,
+    /// The lookups that wait for these requests to settle the shard.
+    pub settling: BTreeMap<usize, Lookup>,
     errors: Vec<String>,
 }
 
@@ -131,7 +143,7 @@ impl Queues {
             };
             let text = String::from_iter(replies.map(|reply| match reply {
                 Reply::Resp(text) => String::from_utf8_lossy(&text).into_owned(),
-                Reply::Stamp(_) => unreachable!("nothing is watched"),
+                Reply::Stamp(_) => String::new(),
             }));
             self.errors.extend(text.lines().filter(|line| line.starts_with('-')).map(String::from));
             text.lines().filter_map(|line| line.trim_start_matches(':').parse().ok()).collect()
@@ -143,7 +155,7 @@ impl Queues {
     fn replay(&self, order: &[u64]) -> Result<Vec<u64>, String> {
         let (mut state, mut latest_start_ms) = (State::default(), 0);
         for (before, number) in order.iter().enumerate() {
-            let Sent { step, start_ms, end } = &self.sent[*number as usize];
+            let Sent { step, start_ms, end, .. } = &self.sent[*number as usize];
             let step = step.expect("only steps are in the list");
             let expected = [vec![before as u64 + 1], step.apply(*number, &mut state)].concat();
             let is_right = match end {
@@ -176,13 +188,19 @@ impl World {
 
     /// Returns the request's number.
     pub fn send_request(&mut self, node: usize, request: RequestBuilder) -> usize {
-        let (start_ms, sent) = (self.now_ms, &mut self.queues().sent);
-        let (client, may_write) = (sent.len(), request.may_write());
-        sent.push(Sent { step: None, start_ms, end: None });
-        self.with_member(node, |member, host| {
-            member.submit(client, request.finish(), may_write, host.now_ms)
-        });
+        let may_write = request.may_write();
+        let client = self.send_bytes(node, request.finish(), may_write);
         self.poll(node, false);
+        client
+    }
+
+    /// The request leaves with the node's next event.
+    pub fn send_bytes(&mut self, node: usize, request: Bytes, may_write: bool) -> usize {
+        let (start_ms, client) = (self.now_ms, self.queues().sent.len());
+        let number =
+            self.with_member(node, |member, _| member.submit(client, request, may_write, start_ms));
+        let number = number.unwrap_or_default();
+        self.queues().sent.push(Sent { step: None, number, start_ms, end: None });
         client
     }
 
@@ -207,13 +225,14 @@ impl World {
         let pause_ms = 1 + self.draw(if self.now_ms < FAULTS_END_MS { 200 } else { 1_000 });
         self.after(pause_ms, node, Event::Client);
         let (number, copies) = (self.queues().sent.len(), 1 + self.rng.below(60));
-        let step = match self.rng.below(20) {
+        let step = match self.rng.below(22) {
             0..=5 => Step::Add(copies),
             6..=10 => Step::Move,
             11..=14 => Step::Take,
             15 => Step::Trim,
             16 => Step::Archive,
             17 => Step::Drop,
+            18 | 19 => Step::List,
             _ => {
                 return self
                     .queues()
@@ -304,7 +323,7 @@ fn check(seeds: std::ops::Range<u64>) {
         seen.extend(world.seen.into_iter().filter(|(_, count)| *count > 0).map(|(event, _)| event));
     }
     assert!(
-        ["takeover", "move", "load", "page"].iter().all(|event| seen.contains(event)),
+        ["takeover", "move", "load", "page", "listing"].iter().all(|event| seen.contains(event)),
         "{seen:?}"
     );
 }
@@ -322,8 +341,8 @@ fn many_scripts_and_moves_are_strictly_serializable_and_leave_no_page() {
 }
 
 #[test]
-fn weakened_rules_on_pages_are_refuted() {
-    for bug in [Bug::TrimSplices, Bug::CountIncomplete] {
+fn weakened_rules_on_pages_and_listings_are_refuted() {
+    for bug in [Bug::TrimSplices, Bug::CountIncomplete, Bug::StaleListing] {
         let is_wrong =
             |seed: &u64| run(*seed, Some(bug)).is_err_and(|why| !why.starts_with("no progress"));
         println!(

@@ -7,6 +7,7 @@ use kvasir_models::random::Rng;
 use kvasir_shard::{HEARTBEAT_MS, Message, TICK_MS};
 
 use super::Weakness;
+use super::blocking::Blocking;
 use super::clients::Clients;
 use super::node::Node;
 use super::owners::{OwnerMessage, QuorumJob};
@@ -52,12 +53,17 @@ pub enum Event {
         boot: u64,
     },
     Client,
+    /// A blocking request of this boot has timed out.
+    Withdraw {
+        boot: u64,
+        number: u64,
+    },
     Restart,
 }
 
 impl Event {
     fn is_for_owner(&self) -> bool {
-        matches!(self, Self::Owner { message, .. } if !matches!(message, OwnerMessage::Reply { .. }))
+        matches!(self, Self::Owner { message, .. } if !matches!(message, OwnerMessage::Reply { .. } | OwnerMessage::Listed { .. }))
     }
 }
 
@@ -77,6 +83,8 @@ pub struct World {
     pub clients: Clients,
     /// If present, it takes their place.
     pub queues: Option<Queues>,
+    /// If present as well, it makes the requests.
+    pub blocking: Option<Blocking>,
     /// Until when messages from one node to another are lost, and until when they are held up.
     pub cut_until: [[u64; NODES]; NODES],
     pub held_until: [[u64; NODES]; NODES],
@@ -112,6 +120,7 @@ impl World {
             last_job: 0,
             clients: Clients::new(seed % 16 == 7),
             queues: None,
+            blocking: None,
             cut_until: Default::default(),
             held_until: Default::default(),
             seen: BTreeMap::new(),
@@ -237,6 +246,11 @@ impl World {
                 return;
             }
             Event::Disk { boot } => self.step_disk(node, boot),
+            Event::Withdraw { boot, .. } if boot != self.nodes[node].disk.boot => {}
+            Event::Withdraw { number, .. } => {
+                self.with_member(node, |member, host| member.withdraw(number, host.now_ms));
+            }
+            Event::Client if self.blocking.is_some() => self.push_or_move(node),
             Event::Client if self.queues.is_some() => self.use_queues(node),
             Event::Client => self.start_request(node),
         }

@@ -211,7 +211,7 @@ impl Session {
         let mut details = self.client.details();
         (details.is_blocked, details.unblock) = (false, None);
         drop(details);
-        self.retries.end_pipeline();
+        self.retries.allow_for(blocked.started.elapsed());
         // The client may have lost its rights while it waited. Its items then go back.
         let access = (self.database, Rights::READ | Rights::WRITE);
         let authorized = match port.access.is_open() {

@@ -92,8 +92,9 @@ impl Session {
             (!port.access.is_open()).then(|| self.client_auth.identity(&port.access)).flatten();
         let topics = self.subscriber.as_ref().map(|subscriber| subscriber.topics());
         let mut details = self.client.details();
-        if let Some(identity) = user.filter(|identity| identity.user.name != details.user) {
-            details.user.clone_from(&identity.user.name);
+        let user = user.as_ref().map_or("default", |identity| &identity.user.name);
+        if user != details.user {
+            details.user = user.to_string();
         }
         if topics.is_none() || command.ends_with("subscribe") {
             details.patterns =

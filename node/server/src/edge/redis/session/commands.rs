@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use kvasir_core::access::Rights;
 use kvasir_core::ring::DATABASES;
+use tokio::time::{Instant, timeout_at};
 
 use super::super::codec::RedisReply;
 use super::super::command::database;
@@ -10,6 +11,7 @@ use super::super::rename::Transfer;
 use super::super::run::RedisPort;
 use super::super::stats::PipelineStats;
 use super::super::{info, unsupported};
+use super::retries::too_slow;
 use super::{Session, error, pubsub};
 use crate::time_slice::pause;
 
@@ -75,16 +77,15 @@ impl Session {
             }
             b"CLIENT" => Box::pin(self.client(port, args)).await?,
             b"WAIT" => Box::pin(self.wait_for_replicas(port, args)).await?,
-            b"SCAN" => port.scan(self.database, args).await?,
-            b"KEYS" => port.keys(self.database, &args[1]).await?,
-            b"DBSIZE" => port.size(self.database).await?,
-            b"RANDOMKEY" => port.random_key(self.database).await?,
+            b"SCAN" | b"KEYS" | b"DBSIZE" | b"RANDOMKEY" => {
+                Box::pin(self.list(port, &name, args)).await?
+            }
             b"FLUSHDB" => {
-                self.retries.check()?;
+                self.admit_own(port, true)?;
                 port.flush(&[self.database], &args[1..], self.arrived).await?
             }
             b"FLUSHALL" => {
-                self.retries.check()?;
+                self.admit_own(port, true)?;
                 let all = 0..DATABASES.len() as u8;
                 // Check all databases, since one that is being restored may not be declared yet.
                 all.clone().try_for_each(|database| port.check_unlocked(database))?;
@@ -94,6 +95,39 @@ impl Session {
             b"INFO" => self.info(port, &args[1..]).await,
             _ => self.run_local_command(port, args),
         })
+    }
+
+    /// Applies the rules on retries to a command that this node runs itself.
+    pub(super) fn admit_own(
+        &mut self,
+        port: &RedisPort,
+        may_write: bool,
+    ) -> Result<(), RedisReply> {
+        match self.selects_serial(port) {
+            true => self.retries.admit(may_write, Instant::now()).map(drop),
+            false => self.retries.check(),
+        }
+    }
+
+    async fn list(
+        &mut self,
+        port: &RedisPort,
+        name: &[u8],
+        args: &[Bytes],
+    ) -> Result<RedisReply, RedisReply> {
+        self.admit_own(port, false)?;
+        let listing = async {
+            match name {
+                b"SCAN" => port.scan(self.database, args).await,
+                b"KEYS" => port.keys(self.database, &args[1]).await,
+                b"DBSIZE" => port.size(self.database).await,
+                _ => port.random_key(self.database).await,
+            }
+        };
+        match self.retries.deadline() {
+            Some(deadline) => timeout_at(deadline, listing).await.map_err(|_| too_slow())?,
+            None => listing.await,
+        }
     }
 
     async fn info(&self, port: &RedisPort, sections: &[Bytes]) -> RedisReply {

@@ -47,11 +47,17 @@ impl Pop {
         Poll::Ready(())
     }
 
+    /// A move leaves its element in the database, whoever learns of it.
+    fn is_move(&self) -> bool {
+        matches!(self.call.1.name, "blmove" | "brpoplpush")
+    }
+
     /// Returns the request that undoes it, which may be empty. Returns `None` if that is not known.
     fn undo(&mut self) -> Option<RequestBuilder> {
         let ((database, command, args), mut request) = (&self.call, RequestBuilder::new(false));
         let outcome = match self.result.take()? {
             Err(Failure::Refused(_)) => return Some(request),
+            _ if self.is_move() => return Some(request),
             result => Outcome::decode(result.ok()?).ok()?,
         };
         if let Outcome::Replies(mut replies) = outcome
@@ -160,8 +166,8 @@ impl Session {
 
     /// Returns the reply to a wait that has ended, or `None` if it has found nothing.
     pub(super) fn end_wait(&mut self, port: &RedisPort, wait: LeaderWait) -> Option<RedisReply> {
-        let result = wait.into_result();
-        if matches!(result, Err(Failure::Unknown | Failure::ReplyLost)) {
+        let (is_move, result) = (wait.0.as_ref().is_some_and(Pop::is_move), wait.into_result());
+        if !is_move && matches!(result, Err(Failure::Unknown | Failure::ReplyLost)) {
             port.stats.pops_lost.fetch_add(1, Relaxed);
         }
         match self.decode(port, result).map(|replies| to_reply(replies?.next()).into()) {

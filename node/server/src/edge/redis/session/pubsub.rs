@@ -9,6 +9,7 @@ use kvasir_commands::Published;
 use kvasir_core::access::Rights;
 use kvasir_core::limits::KEY_MAX_BYTES;
 use kvasir_core::ring::DATABASES;
+use tokio::time::{Instant, timeout_at};
 
 use super::super::codec::RedisReply;
 use super::super::command::value_too_long;
@@ -66,14 +67,24 @@ pub(super) async fn publish_reply(published: Result<PublishReceipt, RedisReply>)
 }
 
 /// Publishes the messages of scripts that have run.
-pub(super) async fn publish_committed(port: &RedisPort, published: Vec<Published>) {
+pub(super) async fn publish_committed(
+    port: &RedisPort,
+    published: Vec<Published>,
+    deadline: Option<Instant>,
+) {
     let mut receipts = Vec::with_capacity(published.len());
     for Published { database, channel, payload } in published {
         let [channel, payload] = [channel, payload].map(|part| Bytes::copy_from_slice(&part));
         receipts.push(port.pubsub.publish_committed(&Message { database, channel, payload }).await);
     }
-    for receipt in receipts {
-        receipt.count().await;
+    let delivered = async {
+        for receipt in receipts {
+            receipt.count().await;
+        }
+    };
+    match deadline {
+        Some(deadline) => drop(timeout_at(deadline, delivered).await),
+        None => delivered.await,
     }
 }
 
@@ -138,7 +149,7 @@ impl Session {
     }
 
     pub(super) async fn publish(
-        &self,
+        &mut self,
         port: &RedisPort,
         args: &[Bytes],
     ) -> Result<PublishReceipt, RedisReply> {
@@ -149,6 +160,7 @@ impl Session {
         }
         let (channel, payload) = (name(&args[1])?, Bytes::copy_from_slice(&args[2]));
         port.pubsub.wait_until_serving(self.arrived).await?;
+        self.admit_own(port, true)?;
         Ok(port.pubsub.publish(&Message { database: self.database, channel, payload }).await?)
     }
 

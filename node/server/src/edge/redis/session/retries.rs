@@ -2,7 +2,7 @@
 //!
 //! go-redis sends a whole pipeline again if its first reply is `TRYAGAIN` or `LOADING`, and redis-py if
 //! any is `LOADING`. No client does so for `NOTRUN`. Both also send again after five seconds of silence,
-//! which go-redis counts for a whole pipeline.
+//! which go-redis counts for a whole pipeline. The replies to a group of commands go out together.
 //!
 //! A pipeline has no visible end. Here it lasts until the client has been sent all its replies.
 
@@ -13,18 +13,31 @@ use tokio::time::Instant;
 use super::super::codec::RedisReply;
 use super::error;
 
-/// For go-redis, the deadline of a request counts from no later than this after its pipeline began.
+/// The deadline of a request counts from no later than this after the client's timer started.
 const PIPELINE_GRACE: Duration = Duration::from_millis(1_700);
 /// After this long, a request of that pipeline would meet its deadline too soon.
 const PIPELINE_MAX: Duration = Duration::from_secs(4);
 
+/// What has to take less than five seconds, for a client that otherwise resends.
+#[derive(Clone, Copy, PartialEq)]
+enum Timed {
+    Group,
+    Pipeline,
+}
+
+pub(super) fn too_slow() -> RedisReply {
+    error(
+        "NOTRUN the pipeline has taken so long that this client would send all of it again. try: \
+         shorter pipelines",
+    )
+}
+
 #[derive(Clone, Copy, Default)]
 pub(super) struct Retries {
-    /// Whether the client has one timeout for a whole pipeline.
-    times_pipelines: bool,
+    timed: Option<Timed>,
     /// Whether a write of this connection may ever have run.
     has_written: bool,
-    /// When the current pipeline began, if the client times it, and whether it has written.
+    /// When the client's timer started, if it has one, and whether the current pipeline has written.
     pipeline: Option<(Instant, bool)>,
     /// Whether the rest of the current pipeline is refused.
     has_failed: bool,
@@ -32,15 +45,31 @@ pub(super) struct Retries {
 
 impl Retries {
     pub fn set_library(&mut self, name: &[u8]) {
-        self.times_pipelines = name.starts_with(b"go-redis");
+        let known = [("go-redis", Timed::Pipeline), ("redis-py", Timed::Group)];
+        self.timed =
+            known.into_iter().find(|one| name.starts_with(one.0.as_bytes())).map(|one| one.1);
     }
 
     /// Takes note of commands that are about to run.
     pub fn begin_group(&mut self, now: Instant) {
-        self.pipeline = self.pipeline.or(self.times_pipelines.then_some((now, false)));
+        let Some(timed) = self.timed else { return };
+        let (began, _) = self.pipeline.get_or_insert((now, false));
+        if timed == Timed::Group {
+            *began = now;
+        }
     }
 
-    /// Takes note that the client has all its replies, or that a command has blocked on purpose.
+    /// Does not count the time that a command has waited on purpose.
+    pub fn allow_for(&mut self, waited: Duration) {
+        self.pipeline.iter_mut().for_each(|(began, _)| *began += waited);
+    }
+
+    /// Returns when a command has to be answered, if the client would otherwise repeat a write.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.pipeline.and_then(|(began, has_written)| has_written.then(|| began + PIPELINE_MAX))
+    }
+
+    /// Takes note that the client has all its replies.
     pub fn end_pipeline(&mut self) {
         (self.pipeline, self.has_failed) = (None, false);
     }
@@ -71,10 +100,7 @@ impl Retries {
         match *has_written {
             false => Ok(now),
             true if now < *began + PIPELINE_MAX => Ok(now.min(*began + PIPELINE_GRACE)),
-            true => Err(error(
-                "NOTRUN the pipeline has taken so long that go-redis would send all of it again. \
-                 try: shorter pipelines",
-            )),
+            true => Err(too_slow()),
         }
     }
 
@@ -114,7 +140,7 @@ mod tests {
         for (library, may_write, is_timed) in [
             ("go-redis(,go1.27)", true, true),
             ("go-redis", false, false),
-            ("redis-py", true, false),
+            ("ioredis", true, false),
         ] {
             let mut retries = Retries::default();
             retries.set_library(library.as_bytes());
@@ -125,5 +151,19 @@ mod tests {
             assert_eq!(since < began + seconds(2), is_timed);
             assert_eq!(retries.admit(false, began + seconds(4)).is_err(), is_timed);
         }
+    }
+
+    #[test]
+    fn each_group_of_redis_py_has_one_deadline_which_a_blocked_command_extends() {
+        let (mut retries, began, seconds) =
+            (Retries::default(), Instant::now(), Duration::from_secs);
+        retries.set_library(b"redis-py");
+        retries.begin_group(began);
+        assert_eq!((retries.deadline(), retries.admit(true, began)), (None, Ok(began)));
+        assert_eq!(retries.admit(false, began + seconds(4)), Err(too_slow()));
+        retries.begin_group(began + seconds(4));
+        assert_eq!(retries.deadline(), Some(began + seconds(8)));
+        retries.allow_for(seconds(30));
+        assert_eq!(retries.deadline(), Some(began + seconds(38)));
     }
 }

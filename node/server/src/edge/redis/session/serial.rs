@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_commands::{Outcome, Replies, Reply, RequestBuilder, Stamp, is_valid_key};
+use kvasir_commands::{Command, Outcome, Replies, Reply, RequestBuilder, Stamp, is_valid_key};
 use kvasir_core::access::Rights;
 use kvasir_core::ring::DATABASES;
 use kvasir_shard::{Failure, Refusal, RequestResult, await_copies};
@@ -247,7 +247,8 @@ impl Session {
         }
         let mut replies = self.decode(port, result)?;
         if let Some(replies) = replies.as_mut().filter(|replies| !replies.published.is_empty()) {
-            Box::pin(pubsub::publish_committed(port, std::mem::take(&mut replies.published))).await;
+            let published = std::mem::take(&mut replies.published);
+            Box::pin(pubsub::publish_committed(port, published, self.retries.deadline())).await;
         }
         Ok(replies)
     }
@@ -379,7 +380,7 @@ impl Session {
         stats: &mut PipelineStats<'_>,
     ) -> Result<Vec<RedisReply>, RedisReply> {
         let mut replies = Vec::with_capacity(queue.len());
-        self.pass_listings(port, &mut queue);
+        self.pass_to_leader(port, &mut queue);
         let parts = queue.split_inclusive(is_flush);
         // An empty transaction still checks its watched keys.
         for part in parts.chain(queue.is_empty().then_some(&[][..])) {
@@ -411,23 +412,32 @@ impl Session {
         Ok(replies)
     }
 
-    /// Leaves the listings to the leader that must not see a later write of their transaction.
-    fn pass_listings(&self, port: &RedisPort, queue: &mut [QueuedCommand]) {
+    /// Leaves to the leader the listings that must not see a later write of their transaction, and the
+    /// messages that those of a later script must not overtake.
+    fn pass_to_leader(&self, port: &RedisPort, queue: &mut [QueuedCommand]) {
         let mut selected = self.database;
         for part in queue.split_mut(is_flush) {
-            let writes =
-                |one: &_| matches!(one, QueuedCommand::Serial(call) if call.command.may_write());
-            let last_write = part.iter().rposition(writes).unwrap_or(0);
+            let [last_write, last_script] = [Command::may_write, Command::is_script].map(|test| {
+                let is_one =
+                    |one: &_| matches!(one, QueuedCommand::Serial(call) if test(call.command));
+                part.iter().rposition(is_one).unwrap_or(0)
+            });
             for (at, queued) in part.iter_mut().enumerate() {
                 let QueuedCommand::Session(args) = queued else { continue };
                 if args[0].eq_ignore_ascii_case(b"select") {
                     selected = database(&args[1]).unwrap_or(selected);
                 }
                 // Without the right, it is refused as a session command.
-                let may_read =
-                    || port.access.is_open() || self.client_auth.may_read(&port.access, selected);
-                let listing = kvasir_commands::find(&args[0]).filter(|one| !one.may_write());
-                if let Some(command) = listing.filter(|_| at < last_write && may_read()) {
+                let (access, auth) = (&port.access, &self.client_auth);
+                let passes = |command: &&Command| match command.may_write() {
+                    true => {
+                        at < last_script && (access.is_open() || auth.may_write(access, selected))
+                    }
+                    false => {
+                        at < last_write && (access.is_open() || auth.may_read(access, selected))
+                    }
+                };
+                if let Some(command) = kvasir_commands::find(&args[0]).filter(passes) {
                     *queued = QueuedCommand::Serial(SerialCall::new(command, args).into_owned());
                 }
             }
