@@ -9,6 +9,7 @@ import argparse
 import os
 import re
 import signal
+import statistics
 import subprocess
 import sys
 import tempfile
@@ -83,6 +84,13 @@ class Jobs:
 
     def work(self, ports):
         self.workers += [(self.start(self.worker_command, port), port) for port in ports]
+
+    def stop_workers(self):
+        """Lets them finish the jobs that they have taken."""
+        for worker, _ in self.workers:
+            worker.terminate()
+        for worker, _ in self.workers:
+            worker.wait(TIMEOUT)
 
     def count(self):
         self.runs += self.log.read().count(b"\n")
@@ -259,33 +267,57 @@ def queued(options, library, numbers, ports, *arguments):
         yield jobs
 
 
-def drain_rate(options, library, count, ports, *arguments):
-    with queued(options, library, plain(count), ports, *arguments) as jobs:
+def drain_rate(options, library, count, ports):
+    with queued(options, library, plain(count), ports) as jobs:
         jobs.work(ports[1:])
         rate = jobs.rate(count)
         jobs.check()
     return rate
 
 
-def backlog(options, count=1_000_000, short=20_000):
-    """The jobs wait in one list, which scheduled jobs must still enter. A takeover empties the cache before they run."""
+def waiting_jobs(port):
+    """Returns the numbers of the jobs in Sidekiq's default queue."""
+    numbers = Counter()
+    for start in range(0, int(request(port, "LLEN queue:default")[1:]), 5000):
+        page = subprocess.check_output(["redis-cli", "-p", str(port), "LRANGE", "queue:default", str(start), str(start + 4999)])
+        numbers.update(map(int, re.findall(rb'"args":\[(\d+)\]', page)))
+    return numbers
+
+
+def backlog(options, count=1_000_000, short=5000, rounds=7):
+    """The jobs wait in one list, which scheduled jobs must still enter. A takeover empties the cache before they run.
+
+    The same workers take turns on the backlog and on short queues, so that other load on the machine slows both alike.
+    """
+    numbers = [*plain(count), *range(5, 500, 10), *range(3, 10 * short * rounds, 10)]
     with server(options.kvasir, options.base_port, "serial") as cluster:
-        ports = cluster.ports
-        short_rates, began = [drain_rate(options, "sidekiq", short, ports, "bulk")], time.monotonic()
-        with queued(options, "sidekiq", [*plain(count), *range(5, 500, 10)], ports, "bulk") as jobs:
+        ports, began = cluster.ports, time.monotonic()
+        with queued(options, "sidekiq", numbers, ports, "bulk", str(short)) as jobs:
             print(f"sidekiq: {count:,} jobs were pushed in {time.monotonic() - began:.0f} s")
             victim = leader(ports)
             cluster.order(f"kill {victim}", "was killed")
             cluster.order(f"start {victim}", f"node {victim} is ready")
             assert (length := request(ports[1], "LLEN queue:default")) == f":{count}", f"the queue's length is {length}"
             jobs.work(ports[1:])
-            rates = [jobs.rate(count * part // 10) for part in range(1, 11)]
-            jobs.check()
-        short_rates.append(drain_rate(options, "sidekiq", short, ports, "bulk"))
-    print(f"sidekiq: each ran once; jobs a second, by tenth of the backlog: {' '.join(f'{rate:.0f}' for rate in rates)}")
-    print(f"sidekiq: jobs a second from a queue of {short:,}: {short_rates[0]:.0f} before, and {short_rates[1]:.0f} after")
-    # The margin is for the noise of a shared machine. A cost that grew with the length would show as a factor of 50.
-    assert sum(rates[:5]) / 5 > 0.7 * min(short_rates), "the backlog drains more slowly than a short queue"
+            jobs.wait_for(short)
+            pairs = []
+            for index in range(rounds):
+                on_backlog = jobs.rate(jobs.count() + short)
+                # The workers empty this queue before they return to the other.
+                assert (reply := request(ports[0], f"RENAMENX queue:short{index} queue:urgent")) == ":1", reply
+                pairs.append((on_backlog, jobs.rate(jobs.count() + short)))
+            figures = " ".join(f"{on_backlog:.0f}/{on_short:.0f}" for on_backlog, on_short in pairs)
+            print(f"sidekiq: jobs a second from the backlog / from a queue of {short:,}: {figures}")
+            ratio = statistics.median(on_backlog / on_short for on_backlog, on_short in pairs)
+            assert ratio > 0.7, f"the backlog drains at {ratio:.2f} of the rate of a short queue"
+            if not options.partly:
+                print(f"sidekiq: the rest drained at {jobs.rate(jobs.total):.0f} jobs a second")
+            jobs.wait(lambda: request(ports[0], "EXISTS schedule queue:urgent") == ":0")
+            jobs.stop_workers()
+            ran, waiting = jobs.actual(), waiting_jobs(ports[0])
+            missing, extra = jobs.expected - ran - waiting, ran + waiting - jobs.expected
+            assert not missing + extra, f"{len(missing)} jobs are lost, and {len(extra)} doubled\n{jobs.errors()}"
+    print(f"sidekiq: the ratio is {ratio:.2f}; {ran.total():,} jobs ran once, {waiting.total():,} still wait, and none is lost")
 
 
 def rates(options):
@@ -306,6 +338,7 @@ def main():
     checks.add_argument("--backlog", action="store_true", help="Sidekiq keeps and drains a million jobs")
     checks.add_argument("--rates", action="store_true", help="how fast each queue drains, beside a Valkey that syncs each write")
     checks.add_argument("--ports", nargs=3, type=int, metavar="PORT", help="200 jobs on running nodes, as a scenario of run.py")
+    parser.add_argument("--partly", action="store_true", help="with --backlog: run 40,000 of the jobs, and read the others")
     parser.add_argument("--kvasir", metavar="FILE", help="the binary")
     parser.add_argument("--valkey", metavar="FILE", default="valkey-server", help="for --rates; redis-server also works")
     parser.add_argument("--base-port", type=int, default=18100, help="as in `kvasir dev`")
