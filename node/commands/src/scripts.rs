@@ -152,14 +152,16 @@ fn call_command(call: &mut Call, args: &[Bytes], may_write: bool) -> CommandResu
         return Err(CommandError::new(NOT_ALLOWED));
     }
     for (database, rights) in command.rights(call.database, args) {
-        let granted = granted(call, database)?;
-        let usable = if may_write { granted } else { granted.without(Rights::WRITE) };
-        match rights.without(usable) {
+        if !may_write && rights.without(Rights::WRITE) != rights {
+            return Err(CommandError::new(
+                "ERR Write commands are not allowed from read-only scripts.",
+            ));
+        }
+        match rights.without(granted(call, database)?) {
             Rights::NONE => {}
             Rights::WRITE => {
                 return Err(CommandError::new(
-                    "NOPERM this script may not write: the user lacks the permission, or it was \
-                     run read-only",
+                    "NOPERM this script may not write: the user lacks the permission",
                 ));
             }
             _ => {

@@ -7,6 +7,7 @@ local find, format, sub = string.find, string.format, string.sub
 
 -- The most characters that a pattern may compare between two interrupts, some tens of milliseconds.
 local MATCH_MAX = 2 ^ 25
+local UNPACKED_MAX = 8000
 -- The most bytes of a script's error that are reported.
 local FAILURE_MAX = 4096
 
@@ -140,17 +141,27 @@ for name, inner in pick(math, [[abs acos asin atan atan2 ceil cos cosh deg exp f
 end
 env.math.mod = env.math.fmod
 
-local function returned(steps, ...)
-  work(select("#", ...) * RETURNED_ITEM, steps)
+local function returned(...)
+  work(select("#", ...) * RETURNED_ITEM, 4)
   return ...
 end
 
 function env.string.byte(...)
-  return returned(4, byte(...))
+  return returned(byte(...))
+end
+
+-- Dramatiq finds the size of its batches by unpacking ever longer lists until this error, which is Redis's.
+local function unpacked(...)
+  local count = select("#", ...)
+  work(count * RETURNED_ITEM, 2)
+  if count >= UNPACKED_MAX then
+    error("too many results to unpack", 3)
+  end
+  return ...
 end
 
 function env.unpack(...)
-  return returned(2, unpack(...))
+  return unpacked(unpack(...))
 end
 
 for name, arguments in { insert = 3, remove = 2 } do

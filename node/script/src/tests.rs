@@ -622,6 +622,15 @@ fn deep_recursion_fails_without_crashing() {
 }
 
 #[test]
+fn unpack_fails_catchably_where_that_of_redis_does() {
+    expect_error("unpack({}, 1, 8000)", "too many results to unpack");
+    expect(&[
+        ("return select('#', unpack({}, 1, 7999))", ":7999"),
+        ("local n = 2 while pcall(unpack, {}, 1, 2 * n) do n = 2 * n end return n", ":4096"),
+    ]);
+}
+
+#[test]
 fn struct_packs_and_unpacks() {
     expect(&[
         ("return {struct.pack('>h!4i', -2, 258):byte(1, -1)}", "[:255 :254 :0 :0 :0 :0 :1 :2]"),

@@ -74,6 +74,7 @@ pub(crate) struct Sender<T> {
     asked_ms: Option<u64>,
     /// When the leader last sent a reply.
     heard_ms: u64,
+    ticked_ms: u64,
     /// The floor of the last report, and when that was sent.
     reported: (u64, u64),
 }
@@ -81,7 +82,7 @@ pub(crate) struct Sender<T> {
 impl<T> Sender<T> {
     pub fn new(id: SenderId) -> Self {
         let (leader, relay, pending, parked, unsent, received, asked_ms) = Default::default();
-        let [last_number, last_copy, sent_floor, unanswered_ms, heard_ms] = [0; 5];
+        let [last_number, last_copy, sent_floor, unanswered_ms, heard_ms, ticked_ms] = [0; 6];
         Self {
             id,
             leader,
@@ -96,6 +97,7 @@ impl<T> Sender<T> {
             unanswered_ms,
             asked_ms,
             heard_ms,
+            ticked_ms,
             reported: (0, 0),
         }
     }
@@ -257,6 +259,11 @@ impl<T> Sender<T> {
 
     /// Gives up old requests, repeats unanswered ones, and looks for the leader.
     pub fn tick(&mut self, acceptors: &Acceptors, now_ms: u64, out: &mut Output<T>) {
+        // The client of a blocked request expects no quick answer, so a pause of this node does not count.
+        if now_ms >= std::mem::replace(&mut self.ticked_ms, now_ms) + RESEND_MS {
+            let blocked = self.pending.values_mut().filter(|one| one.timeout_reply.is_some());
+            blocked.for_each(|one| one.give_up_ms = now_ms + GIVE_UP_MS);
+        }
         for (_, old) in self.pending.extract_if(.., |_, one| one.is_too_old(now_ms)) {
             let failure = match old.may_write && old.copy > 0 {
                 true => Failure::Unknown,

@@ -43,6 +43,7 @@ fn waiters_of_all_nodes_are_served_in_order_of_arrival() {
         assert_eq!(db.command(2, "ZADD k 2 y 1 x").await, "2");
         assert_eq!(replies(waiters).await, ["k x 1", "k a", "OK; d; 2", "d", "k b c", ""]);
         assert_eq!(script(db, 3, "EXISTS next; LRANGE last 0 -1").await, "0; d");
+        sleep_secs(1).await;
         assert_eq!(db.metric(leader(db).await, BLOCKED).await, 0.0);
     });
 }
@@ -157,5 +158,24 @@ fn waiter_in_a_minority_gets_an_error_and_not_nil() {
         let reply = waiter.await.unwrap();
         assert!(reply.starts_with("-UNKNOWN"), "{reply}");
         assert_eq!(db.command((host + 1) % 3, "LRANGE k 0 -1").await, "a");
+    });
+}
+
+#[test]
+fn waiter_outlasts_a_pause_of_its_node_while_that_looks_for_the_leader() {
+    run(async {
+        let db = &cluster(7, (3, 3), &[]).await;
+        let host = (leader(db).await + 1) % 3;
+        let waiter = start(db, host, "BLPOP k 0").await;
+        sleep_secs(1).await;
+        db.split(&[host]);
+        sleep_secs(1).await;
+        db.pause(host, true);
+        db.heal();
+        sleep_secs(4).await;
+        db.pause(host, false);
+        sleep_secs(4).await;
+        assert_eq!(db.command(host, "RPUSH k a").await, "1");
+        assert_eq!(waiter.await.unwrap(), "k a");
     });
 }

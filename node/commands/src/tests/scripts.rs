@@ -21,8 +21,7 @@ fn script_stays_within_its_databases_and_its_rights() {
     let call = |name: &str, args: &str| format!("{name} return~redis.pcall(unpack(ARGV)) 0 {args}");
     let other = "-ERR database 1 is not allowed from script: it is new, has another mode, or is \
                  being restored. try: kvasir bucket set redis-1 --mode serial";
-    let read_only = "-NOPERM this script may not write: the user lacks the permission, or it was \
-                     run read-only";
+    let read_only = "-ERR Write commands are not allowed from read-only scripts.";
     MemoryKeyspace::new().expect(&[("set k v", "+OK")]).expect_unchanged(&[
         (&call("eval", "move k 1"), other),
         (&call("eval", "copy k k db 1"), other),

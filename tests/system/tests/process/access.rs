@@ -254,5 +254,14 @@ fn leader_checks_each_call_of_a_script_and_clients_see_only_their_user() {
             assert_eq!(list.iter().filter(|byte| **byte == b'\n').count(), count, "{list:?}");
         }
         assert_eq!(send(&shop, &servers[0], "CLIENT KILL TYPE normal").await, Reply::Number(2));
+
+        // A waiter whose user is removed must not stay, and move a later element.
+        let remove_user = async {
+            sleep(Duration::from_millis(500)).await;
+            access.write("users: {anonymous: {cluster: operate}}");
+        };
+        let (reply, ()) =
+            tokio::join!(send(&shop, &servers[0], "BLMOVE a b LEFT LEFT 0"), remove_user);
+        assert!(matches!(&reply, Reply::Error(text) if text.starts_with("NOAUTH")), "{reply:?}");
     });
 }

@@ -44,6 +44,8 @@ const UNSENT_REPLIES_MAX_BYTES: usize = 8 << 20;
 const UNSENT_PUSH_MAX_BYTES: usize = 64 << 10;
 /// How often a subscriber rechecks whether the worker has memory for its messages.
 const MEMORY_RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// How often the rights of a blocked client are checked.
+const RIGHTS_INTERVAL: Duration = Duration::from_secs(2);
 /// A client with a full pipeline buffer that reads nothing for this long is presumed blocked.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long input is discarded on close. Closing with unread input would reset the connection and
@@ -209,14 +211,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Connection<'a, S> {
                 tokio::task::consume_budget().await;
                 continue;
             }
-            if let Some(blocked) = &mut self.session.blocked {
-                if is_drained {
-                    blocked.cancel();
-                }
+            if self.session.blocked.is_some() {
+                self.session.review_wait(self.port, is_drained);
+                let has_rights = !self.port.access.is_open();
                 tokio::select! {
                     biased;
                     () = &mut drained, if !is_drained => is_drained = true,
                     waited = self.wait() => waited?,
+                    () = async { Box::pin(sleep(RIGHTS_INTERVAL)).await }, if has_rights => {}
                 }
                 continue;
             }

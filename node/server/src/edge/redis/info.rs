@@ -203,6 +203,12 @@ pub fn command(args: &[Bytes]) -> RedisReply {
         b"INFO" => RedisReply::List(ALL_COMMANDS.iter().map(describe).collect()),
         b"DOCS" => RedisReply::Map(Vec::new()),
         b"GETKEYS" => match args.get(2).and_then(|name| find(name)) {
+            // Its destination has no fixed position.
+            Some(command) if command.name == "sort" && args.len() > 3 => {
+                let uses = kvasir_commands::find(b"sort").map(|sort| sort.key_uses(0, &args[2..]));
+                let keys = uses.into_iter().flatten().map(|used| RedisReply::Bytes(used.key));
+                RedisReply::List(keys.collect())
+            }
             Some(command) if !command.keys_of(&args[2..]).is_empty() => {
                 let keys = command.keys_of(&args[2..]);
                 RedisReply::List(keys.into_iter().cloned().map(RedisReply::Bytes).collect())

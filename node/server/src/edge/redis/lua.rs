@@ -31,7 +31,8 @@ pub fn serial_scripts(
             find(name).map_or_else(|| unsupported::error_message(name), |_| NOT_ALLOWED.into());
         // With `pcall`, the client may never see the error.
         stats.refusals.record(name, &error);
-        error
+        // Libraries probe for a command by the text that Redis has here.
+        error.replacen("unknown command", "Unknown Redis command called from script:", 1)
     })
 }
 

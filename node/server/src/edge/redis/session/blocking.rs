@@ -38,7 +38,9 @@ pub(super) enum Wait {
 #[derive(Clone, Copy, PartialEq)]
 enum Ending {
     Asked(Unblock),
-    NodeStops,
+    /// The connection closes, unless there is an item or an error. Clients do not expect a null before
+    /// their timeout, but they do reconnect.
+    Closing,
 }
 
 /// A blocking pop in progress.
@@ -83,16 +85,10 @@ impl Blocked {
         self.is_done
     }
 
-    /// Closes the connection without a reply, unless a pop under way finds an item. Clients do not
-    /// expect a null before their timeout, but they do reconnect.
-    pub fn cancel(&mut self) {
-        self.end(Ending::NodeStops);
-    }
-
     fn end(&mut self, ending: Ending) {
         self.ending.get_or_insert(ending);
         match &mut self.wait {
-            Wait::Owners { pending, .. } if ending == Ending::NodeStops => {
+            Wait::Owners { pending, .. } if ending == Ending::Closing => {
                 pending.end(WaitEnd::Cancel)
             }
             Wait::Owners { pending, .. } => pending.end(WaitEnd::Timeout),
@@ -205,6 +201,16 @@ impl Session {
         })
     }
 
+    /// Ends the wait if the node stops, or if the client has lost its rights.
+    pub fn review_wait(&mut self, port: &RedisPort, is_drained: bool) {
+        let (access, auth, database) = (&port.access, &self.client_auth, self.database);
+        let is_allowed = access.is_open()
+            || (auth.may_read(access, database) && auth.may_write(access, database));
+        if let Some(blocked) = self.blocked.as_mut().filter(|_| is_drained || !is_allowed) {
+            blocked.end(Ending::Closing);
+        }
+    }
+
     /// Replies to the blocking pop if it has ended.
     pub fn unblock(&mut self, port: &RedisPort, out: &mut ReplyBuffer) {
         let Some(blocked) = self.blocked.take_if(|blocked| blocked.is_done) else { return };
@@ -229,7 +235,7 @@ impl Session {
             (None, Some(Ending::Asked(Unblock::Error))) => {
                 error("UNBLOCKED client unblocked via CLIENT UNBLOCK")
             }
-            (None, Some(Ending::NodeStops) | None) => return self.should_close = true,
+            (None, Some(Ending::Closing) | None) => return self.should_close = true,
         };
         let stats = &mut PipelineStats::start(&port.stats, 1);
         stats.started = blocked.started;

@@ -140,7 +140,11 @@ impl Session {
                 }
             }
             ("KILL", options @ [_, ..]) => {
-                RedisReply::Number(self.kill(port, kill_filter(options)?).await)
+                let (filter, skips_me) = kill_filter(options)?;
+                match filter.users.iter().find(|user| port.access.is_open() && *user != "default") {
+                    Some(user) => error(format!("ERR No such user '{}'", user.escape_ascii())),
+                    None => RedisReply::Number(self.kill(port, (filter, skips_me)).await),
+                }
             }
             ("UNBLOCK", [id, reason @ ..]) if reason.len() <= 1 => {
                 let how = match reason.first().map(|word| word.to_ascii_lowercase()).as_deref() {
@@ -150,6 +154,10 @@ impl Session {
                 };
                 let filter = Filter { ids: Some(vec![integer(id)? as u64]), ..Filter::default() };
                 RedisReply::Number(self.order(port, Action::Unblock(how), filter).await.0 as i64)
+            }
+            ("ID" | "GETNAME" | "SETNAME" | "SETINFO" | "INFO" | "KILL" | "UNBLOCK", _) => {
+                let name = word.to_ascii_lowercase();
+                error(format!("ERR wrong number of arguments for 'client|{name}' command"))
             }
             _ if MISSING.contains(&&*word) => {
                 error(format!("ERR CLIENT {word} is not supported. try: turn it off in the client"))
