@@ -1,4 +1,4 @@
-# Adapts the test files of the Redis suite. They are edited in place, so a second pass must change nothing.
+# Adapts a copy of the test files of the Redis suite, for both modes.
 
 # Drop the settings for Redis's encodings and snapshots, and the tests with gigabyte members.
 /^ *r config set /d
@@ -8,25 +8,23 @@ s/^start_server \[list overrides \[list save ""\] \]/start_server {}/
 /^run_solo {set-large-memory}/,$d
 /^run_solo {list-large-memory}/,/;# run_solo$/d
 
-# These two test unsupported commands, but also create the keys that later tests read. Keep only that part.
-/^        test "ZUNIONSTORE basics/,/^        }/{
-  s/test .*/if 1 {/
-  /assert/d
-}
-/^    test {ZRANGESTORE basic}/,/^    }/{
-  s/test .*/if 1 {/
-  /z2\|assert/d
-  s/^    }.*/    }/
-}
+# The tests of scripts also run as functions, which are not supported.
+s/^foreach is_eval {0 1}/foreach is_eval {1}/
 
 # These publish on another connection without waiting for the three confirmations, which is a race on a threaded server.
 /test "PUBLISH.*UNSUBSCRIBE without arguments"/,/^    }/s/^ *p\?unsubscribe $rd1$/&; $rd1 read; $rd1 read; $rd1 read/
 
-# The same tests run on lists of two sizes, one command per element. The larger would take twice as long.
-s/{quicklist 250 quicklist 500}/{quicklist 250}/
-
 # The push that must beat this timeout takes two syncs, which can exceed 0.1 s on a busy machine.
 s/\(bpop_command $rd $pop blist1\) 0\.1$/\1 5.1/
 
-# A client counts as blocked before its key was first read. This adds the pause that the same test has for lists.
-/ZADD + DEL + SET should not awake/,/r multi/s/wait_for_blocked_client$/&; after 100/
+# This test counts the keys, which a skipped test before it would have deleted.
+s/^    test {MOVE basic usage} {$/& r flushdb/
+
+# CLIENT LIST and CLIENT INFO do not report the sizes of buffers.
+s/ qbuf=26 / qbuf=* /
+
+# Scores are printed with the fewest digits, as since Redis 7.2, so they are compared as numbers.
+s/assert_equal \(\[lindex $aux $i\]\) \(\[r zm\?score zscoretest $i\]\)/assert {\1 == \2}/
+
+# The same tests of SORT run on 16, 1,000 and 10,000 elements, with three writes for each. The largest would take minutes.
+/^        10000 \(lpush\|sadd\) /d
