@@ -167,6 +167,8 @@ def scenario(tools, library, ports):
 
 
 def leader(ports):
+    # A new cluster elects one only for its first request.
+    request(ports[0], "GET leader")
     deadline = time.monotonic() + TIMEOUT
     while not (leaders := [node for node, port in enumerate(ports) if metrics([port], "kvasir_journal_leader")[""]]):
         assert time.monotonic() < deadline, "the journal has no leader"
