@@ -382,7 +382,8 @@ def list_beside_redis(client, redis):
     keys = sorted(f"page:{number}" for number in range(1200))
     assert redis(f"MSET {' '.join(f'{key} {key}' for key in keys[:1000])}") == "+OK"
     items = [{"op": "put", "bucket": client.bucket, "key": key, "value": key} for key in keys[1000:]]
-    assert not [result for result in client("batch", items=items)["results"] if "error" in result]
+    errors = [result for result in client("batch", items=items)["results"] if "error" in result]
+    assert not errors, (len(errors), errors[0])
     assert client("keys", prefix="page:")["keys"] == keys
     assert redis(f"DEL {' '.join(keys[2:])}") == ":1198" and redis("RPUSH page:list a b") == ":2"
     found = {key: entry["values"] for key, entry in client("entries", prefix="page:").items()}
