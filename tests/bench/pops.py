@@ -1,27 +1,62 @@
-"""Blocking pops on five nodes, for `tests/run bench pops`: their rate by backlog, and the cost of idle waiters."""
+"""Blocking pops on five nodes, for `tests/run bench pops`: their rate, and the cost of idle waiters, in both modes."""
 
 import socket
 import statistics
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from types import SimpleNamespace
 
-from harness import argument_parser, call, encode, kvasir, owner_flags, run_main, table
+from harness import (
+    ADMIN,
+    BASE_PORT,
+    SERIAL,
+    argument_parser,
+    call,
+    encode,
+    http_json,
+    kvasir,
+    owner_flags,
+    run_main,
+    some_of,
+    table,
+)
 from sizes import fill, processor_ns, run_clients, threads
 
 NODES, CLIENTS, POPS, BACKLOGS, TURNS = 5, 10, 3_000, (0, 50_000), 5
 WAITERS, KEYS, IDLE_SECONDS = 1_000, 10, 20
+MODES = {"redis": [], "serial": [SERIAL]}
 
 
-def rates(cluster, through_owner):
+def pop_rate(cluster, nodes):
+    """Returns the pops per second of clients that are spread over these nodes. Each node's clients take an equal share."""
+
+    def pop(node):
+        return run_clients(SimpleNamespace(port=cluster.port + node), ["BLPOP key 5"], 1, CLIENTS // len(nodes), share)
+
+    share = POPS // len(nodes)
+    with ThreadPoolExecutor(len(nodes)) as pool:
+        return POPS / max(pool.map(pop, nodes))
+
+
+def rates(cluster, nodes):
     """Returns the median pops per second for each backlog. They take turns on one key, so that the same nodes serve them."""
-    node = SimpleNamespace(port=cluster.port + owner_flags(cluster, NODES, "key").index(through_owner))
     found = {backlog: [] for backlog in BACKLOGS}
     for backlog in BACKLOGS * TURNS:
-        call(node.port, "DEL", "key")
+        call(cluster.port, "DEL", "key")
         fill(cluster, "RPUSH", backlog + POPS)
-        found[backlog].append(POPS / run_clients(node, ["BLPOP key 5"], 1, CLIENTS, POPS))
+        found[backlog].append(pop_rate(cluster, nodes))
     return map(statistics.median, found.values())
+
+
+def placements(cluster, mode):
+    """Returns the nodes to which the clients connect, by a name for them."""
+    if mode == "redis":
+        name, flags = "an owner", owner_flags(cluster, NODES, "key")
+    else:
+        statuses = [http_json("GET", BASE_PORT + ADMIN + node, "/v1/status") for node in range(NODES)]
+        name, flags = "the leader", [status["answeredBy"] == statuses[0]["journal"]["leader"]["node"] for status in statuses]
+    return {name: [flags.index(True)], "another node": [flags.index(False)], "all nodes": range(NODES)}
 
 
 def idle_percent(cluster, waiters):
@@ -37,14 +72,17 @@ def idle_percent(cluster, waiters):
 
 def main():
     parser = argument_parser(__doc__)
-    with kvasir(parser.parse_args().kvasir, NODES) as cluster:
-        rows = [[f"{waiters:,}", f"{idle_percent(cluster, waiters):.1f}"] for waiters in (0, WAITERS)]
-        table(f"CPU time of all nodes, with idle waiters on {KEYS} keys", ["Waiters", "% of a core"], rows)
-        rows = []
-        for name, through_owner in ("an owner", True), ("another node", False):
-            short, long = rates(cluster, through_owner)
-            rows.append([name, f"{short:,.0f}", f"{long:,.0f} ({long / short:.2f})"])
-        table(f"Pops/s of {CLIENTS} clients, by the items that remain", ["Through", *(f"{size:,}" for size in BACKLOGS)], rows)
+    parser.add_argument("--modes", **some_of(list(MODES)))
+    arguments, idle_rows, rate_rows = parser.parse_args(), [], []
+    for mode in arguments.modes:
+        with kvasir(arguments.kvasir, NODES, settings=MODES[mode]) as cluster:
+            idle_rows.append([mode, *(f"{idle_percent(cluster, waiters):.1f}" for waiters in (0, WAITERS))])
+            for name, nodes in placements(cluster, mode).items():
+                short, long = rates(cluster, nodes)
+                rate_rows.append([f"{mode}, {name}", f"{short:,.0f}", f"{long:,.0f} ({long / short:.2f})"])
+    table(f"CPU time of all nodes in % of a core, by the idle waiters on {KEYS} keys", ["Mode", "0", f"{WAITERS:,}"], idle_rows)
+    header = ["Mode, and the clients' nodes", *(f"{size:,}" for size in BACKLOGS)]
+    table(f"Pops/s of {CLIENTS} clients, by the items that remain", header, rate_rows)
 
 
 if __name__ == "__main__":
