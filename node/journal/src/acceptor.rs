@@ -209,15 +209,17 @@ impl Acceptor {
 
     /// Reports that the oldest `count` writes since the last load are synced.
     pub fn synced(&mut self, count: usize, out: &mut Outbox) {
-        let mut newest = None;
+        let (mut newest, mut promised) = (None, None);
         for write in Vec::from_iter(self.unsynced.drain(..count)) {
             match write {
-                Unsynced::Promise { to, ballot, has } => {
-                    self.durable_promise = ballot;
-                    out.push((to, self.promise(ballot, has)));
-                }
+                Unsynced::Promise { to, ballot, has } => promised = Some((to, ballot, has)),
                 Unsynced::Batches { to, round, end } => newest = Some((to, round, end)),
             }
+        }
+        // The earlier ones are outranked, and each answer can copy the whole journal.
+        if let Some((to, ballot, has)) = promised {
+            self.durable_promise = ballot;
+            out.push((to, self.promise(ballot, has)));
         }
         if let Some((to, round, durable)) = newest {
             self.durable = self.durable.max(durable);

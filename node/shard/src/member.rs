@@ -246,10 +246,10 @@ impl<T> Member<T> {
     ) {
         use kvasir_journal::Message::{Ack, Append, Outranked, Prepare, Promise};
         let now_ms = host.now_ms();
+        if matches!(message, Prepare { ballot, .. } if self.is_promising(ballot, now_ms)) {
+            return;
+        }
         match (message, &mut self.role) {
-            // A candidate asks at each tick.
-            (Prepare { ballot, .. }, _)
-                if ballot == self.promised.0 && now_ms < self.promised.1 => {}
             (Prepare { ballot, has }, role) => {
                 self.round = self.round.max(ballot.round);
                 let own = if let Role::Candidate { candidate, .. } = role {
@@ -291,6 +291,16 @@ impl<T> Member<T> {
             }
             (Ack(_) | Promise { .. }, _) => {}
         }
+    }
+
+    /// Whether a promise is on its way. A candidate asks at each tick, and each answer can copy the
+    /// whole journal.
+    fn is_promising(&self, asked: Ballot, now_ms: u64) -> bool {
+        use kvasir_journal::Message::Promise;
+        let is_answer =
+            |(_, one): &(_, _)| matches!(one, Promise { ballot, .. } if *ballot == asked);
+        (asked == self.promised.0 && now_ms < self.promised.1)
+            || self.journal_out.iter().any(is_answer)
     }
 
     fn is_loyal_against(&self, candidate: NodeId, now_ms: u64) -> bool {

@@ -25,3 +25,23 @@ fn large_journal_is_not_sent_again_while_it_is_on_its_way() {
     world.run_until(world.now_ms + 100);
     assert_eq!(world.seen["journal in a promise"], others.len());
 }
+
+/// A slow node finds many of them in one turn.
+#[test]
+fn repeated_prepares_get_one_copy_of_the_journal() {
+    use kvasir_journal::Message::{Prepare, Promise};
+    use kvasir_shard::Message::Journal;
+    let mut world = World::scripted(None);
+    world.run_until(2_000);
+    let (leader, ballot) = world.nodes[0].member.as_ref().unwrap().status().leader.unwrap();
+    let promises = |node| {
+        world.with_member(node, |member, host| {
+            for _ in 0..50 {
+                member.receive(leader, Journal(Prepare { ballot, has: Default::default() }), host);
+            }
+            let messages = &member.poll(host, false).messages;
+            messages.iter().filter(|(_, one)| matches!(one, Journal(Promise { .. }))).count()
+        })
+    };
+    assert_eq!((0..super::world::NODES).filter_map(promises).max(), Some(1));
+}

@@ -32,6 +32,8 @@ const TRANSACTION_MAX_BYTES: usize = 48 << 20;
 const LARGE_REPLY_BYTES: usize = 128 << 10;
 /// A later request would meet its deadline before the leader can answer.
 const PREPARATION_MAX: Duration = Duration::from_millis(2_400);
+/// `WAIT` has to end well before its request's deadline.
+const WAIT_MAX: Duration = Duration::from_millis(1_800);
 const WATCHED_MAX_BYTES: usize = 4 << 20;
 /// The memory of a watched key, apart from its name.
 const WATCH_BYTES: usize = 64;
@@ -337,6 +339,8 @@ impl Session {
             Err(_) => return Err(error("ERR timeout is not an integer or out of range")),
         };
         let since = self.admit(port, false, 1 << self.database).await?;
+        let left = WAIT_MAX.saturating_sub(since.elapsed());
+        let wait_ms = wait_ms.min(left.as_millis() as u16);
         let reply =
             port.shard.run_since(await_copies(copies, wait_ms), false, since).await.result?;
         Ok(RedisReply::Number(reply.first().map_or(0, |copies| copies.saturating_sub(1).into())))
