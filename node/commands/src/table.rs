@@ -356,7 +356,7 @@ impl Command {
     }
 
     /// Includes invalid keys.
-    pub fn key_uses(&self, database: u8, args: &[Bytes]) -> impl Iterator<Item = KeyUse> {
+    pub(crate) fn key_uses(&self, database: u8, args: &[Bytes]) -> impl Iterator<Item = KeyUse> {
         self.accesses(args).map(move |(key, access)| KeyUse {
             database: access.database.unwrap_or(database),
             key: key.clone(),

@@ -205,9 +205,10 @@ pub fn command(args: &[Bytes]) -> RedisReply {
         b"GETKEYS" => match args.get(2).and_then(|name| find(name)) {
             // Its destination has no fixed position.
             Some(command) if command.name == "sort" && args.len() > 3 => {
-                let uses = kvasir_commands::find(b"sort").map(|sort| sort.key_uses(0, &args[2..]));
-                let keys = uses.into_iter().flatten().map(|used| RedisReply::Bytes(used.key));
-                RedisReply::List(keys.collect())
+                let store =
+                    args[4..].windows(2).rfind(|pair| pair[0].eq_ignore_ascii_case(b"store"));
+                let keys = [&args[3]].into_iter().chain(store.map(|pair| &pair[1]));
+                RedisReply::List(keys.cloned().map(RedisReply::Bytes).collect())
             }
             Some(command) if !command.keys_of(&args[2..]).is_empty() => {
                 let keys = command.keys_of(&args[2..]);

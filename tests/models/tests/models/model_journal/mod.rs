@@ -120,7 +120,7 @@ refuted! {
     journal_without_receipts: Planted(NoReceipts), 2;
     running_a_copy_for_another_ballot: Planted(AnyBallot), 402;
     running_an_old_copy: Planted(OldCopy), 48;
-    storing_before_the_commit: Planted(StoreEarly), 719;
+    storing_before_the_commit: Planted(StoreEarly), 773;
     trimming_before_the_store: Planted(TrimEarly), 9;
     evicting_before_the_store: Planted(EvictEarly), 1;
     counting_a_late_load: Planted(LateLoad), 546;
