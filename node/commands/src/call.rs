@@ -92,6 +92,8 @@ pub(crate) struct Call<'a> {
     pub grants: &'a Grants,
     pub published: Vec<Published>,
     pub may_block: bool,
+    /// That of the key from which a blocking command has popped.
+    pub popped_deadline_ms: Option<u64>,
     /// The type that a blocking command has looked for without success, and how many of its first
     /// keys it waits on.
     pub awaited: Option<(RedisType, usize)>,
@@ -134,6 +136,7 @@ impl<'a> Call<'a> {
             grants,
             published,
             may_block: false,
+            popped_deadline_ms: None,
             awaited,
         }
     }

@@ -66,6 +66,9 @@ impl<'a> Pop<'a> {
         for key in self.keys {
             let collection = Collection::open(call, key, self.kind)?;
             if !collection.is_empty() {
+                if call.may_block {
+                    call.popped_deadline_ms = call.peek(key).and_then(|entry| entry.deadline_ms);
+                }
                 return self.pop(call, key, collection);
             }
         }
@@ -199,7 +202,7 @@ impl RequestBuilder {
         &mut self,
         database: u8,
         (command, args): (&Command, &[Bytes]),
-        (mut reply, [incarnation, ..]): (Bytes, Stamp),
+        (mut reply, [incarnation, deadline_ms, _]): (Bytes, Stamp),
     ) {
         let mut words = Vec::new();
         read_reply(&mut reply).into_iter().for_each(|reply| flatten(reply, &mut words));
@@ -212,18 +215,26 @@ impl RequestBuilder {
             "bzpopmin" | "bzpopmax" | "bzmpop" => ("zadd", Some("nx".into())),
             _ => return,
         };
-        let start = [Bytes::new(), incarnation.to_string().into(), name.into(), key.clone()];
+        let [incarnation, deadline] = [incarnation, deadline_ms].map(|one| one.to_string().into());
+        let start = [Bytes::new(), incarnation, deadline, name.into(), key.clone()];
         // Backwards, a member also follows its score.
         let all = start.into_iter().chain(option).chain(taken.iter().rev().cloned());
         self.command(database, &table::UNLESS_FLUSHED, &Vec::from_iter(all));
     }
 }
 
-/// Takes an incarnation and a command, which it runs if its key's database still has that one.
+/// Takes an incarnation, a deadline or zero, and a command, which it runs if its key's database still
+/// has that incarnation. If that creates the key, it gets the deadline.
 pub(crate) fn unless_flushed(call: &mut Call, args: &[Bytes]) -> CommandResult {
-    let command = table::find(&args[2]).ok_or(CommandError::SYNTAX)?;
-    match call.stamp(&args[3])[0].to_string().as_bytes() == args[1] {
-        true => command.run(call, &args[2..]),
-        false => call.reply.null(),
+    let command = table::find(&args[3]).ok_or(CommandError::SYNTAX)?;
+    let (deadline, key) = (&args[2], &args[4]);
+    if call.stamp(key)[0].to_string().as_bytes() != args[1] {
+        return call.reply.null();
+    } else if deadline == "0" || call.peek(key).is_some() {
+        return command.run(call, &args[3..]);
     }
+    call.reply.array(2)?;
+    command.run(call, &args[3..])?;
+    let expire = table::find(b"pexpireat").expect("a command");
+    expire.run(call, &[Bytes::new(), key.clone(), deadline.clone()])
 }

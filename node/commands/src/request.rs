@@ -75,8 +75,8 @@ impl RequestBuilder {
         );
     }
 
-    /// Adds the only command of a request that may wait. Its reply is followed by a stamp, which
-    /// [`Self::give_back`] needs.
+    /// Adds the only command of a request that may wait. Its reply is followed by a stamp for
+    /// [`Self::give_back`], with the incarnation and then the popped key's deadline, or else zero.
     pub fn blocking(&mut self, database: u8, command: &'static Command, args: &[Bytes]) {
         self.begin_part(BLOCK, database, 0);
         self.command(database, command, args);
@@ -342,7 +342,10 @@ impl Request {
         let args = &self.args[item.args.clone()];
         call.database = item.database;
         let Some(command) = item.command else {
-            let stamp = call.stamp(&args[0]);
+            let mut stamp = call.stamp(&args[0]);
+            if call.may_block {
+                stamp = [stamp[0], call.popped_deadline_ms.unwrap_or(0), 0];
+            }
             return outcome::add_stamp(&mut call.reply, stamp);
         };
         let start = outcome::begin_reply(&mut call.reply)?;

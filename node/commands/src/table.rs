@@ -111,8 +111,8 @@ pub(crate) static READ_KEY: Command = Command {
 pub(crate) static UNLESS_FLUSHED: Command = Command {
     code: 4,
     name: "unless flushed",
-    arity: -4,
-    keys: keys(3, LastKey::At(3)),
+    arity: -5,
+    keys: keys(4, LastKey::At(4)),
     access: KeyAccess::READ_WRITE,
     exact_access: None,
     remedy: FEWER,

@@ -37,14 +37,14 @@ fn only_a_blocking_request_that_finds_nothing_waits_for_its_sources() {
 }
 
 #[test]
-fn popped_items_go_back_to_their_places_unless_a_flush_came_between() {
-    let contents = request("lrange l 0 -1; zrange z 0 -1 withscores");
+fn popped_items_go_back_with_their_ttl_unless_a_flush_came_between() {
+    let contents = request("lrange l 0 -1; zrange z 0 -1 withscores; pexpiretime l");
     let lines = "blpop no l 0,brpop l 0,blmpop 0 1 l left count 2,blmpop 0 1 l right count 9,\
                  bzpopmin z 0,bzpopmax z 0,bzmpop 0 2 no z max count 2,blpop no 0,brpoplpush l m 0";
     for (line, resp3) in lines.split(',').flat_map(|line| [(line, false), (line, true)]) {
         for is_flushed in [false, true] {
             let mut keyspace = MemoryKeyspace::new();
-            keyspace.expect(&[("rpush l a b c; zadd z 0.1 a 2 b inf c", ":3 :3")]);
+            keyspace.expect(&[("rpush l a b c; zadd z 0.1 a 2 b inf c; expire l 99", ":3 :3 :1")]);
             let before = text(keyspace.replies(&contents));
             let (reply, mut stamp) = block(&mut keyspace, line, resp3);
             let after = text(keyspace.replies(&contents));

@@ -1,5 +1,5 @@
 //! Chooses the coordinator. A read is coordinated where it arrives. A write needs an owner, because
-//! its dot continues the counter in that owner's record. The mode `serial` goes through its [`leader`].
+//! its dot continues the counter in that owner's record. The mode `serial` goes through its leader.
 
 mod delegate;
 pub mod flat_result;
