@@ -64,7 +64,7 @@ fn conditions_see_the_writes_of_both_ports() {
 }
 
 #[test]
-fn watcher_is_told_of_a_redis_command() {
+fn watch_reports_a_redis_command() {
     run(async {
         let db = &cluster(2, (5, 5), &[]).await;
         let mut seen = get(db, 0).await;
