@@ -1,4 +1,4 @@
-// A Redis hash, set, sorted set or list as a table, in pages and with a search.
+// The elements of a Redis collection as a table, in pages and with a search.
 
 /** @import { Child } from "./dom.js" */
 /** @import { Part } from "./schema.js" */
@@ -8,10 +8,20 @@ import { count, fromBase64, plural, printable, size, utf8 } from "./format.js";
 const PAGE_ROWS = 200;
 const CELL_CHARACTERS = 1_000;
 
-/** `position` is what Redis calls an element's number, if it has one. @typedef {{ name: string, noun: string, position?: string, orders: string[], columns: string[] }} Type */
+/**
+ * @typedef {object} Type
+ * @property {string} name
+ * @property {string} noun
+ * @property {string} [nouns] if the plural is irregular
+ * @property {string} [position] what Redis calls an element's number, if it has one
+ * @property {number} [searched] how many parts of a row a search reads, if more than one
+ * @property {string[]} orders
+ * @property {string[]} columns
+ * @property {(row: Part[]) => Child[]} [cells] if a row is not one cell for each part
+ */
 /** @type {Record<string, Type>} */
 const TYPES = {
-  hash: { name: "Hash", noun: "field", orders: ["Ascending", "Descending"], columns: ["Field.mono.data.field", "Value.mono.data.fill"] },
+  hash: { name: "Hash", noun: "field", searched: 2, orders: ["Ascending", "Descending"], columns: ["Field.mono.data.field", "Value.mono.data.fill"] },
   set: { name: "Set", noun: "member", orders: ["Ascending", "Descending"], columns: ["Member.mono.data"] },
   zset: { name: "Sorted set", noun: "member", position: "rank", orders: ["Lowest first", "Highest first"], columns: ["Rank.mono.num", "Member.mono.data.fill", "Score.mono.num"] },
   list: { name: "List", noun: "item", position: "index", orders: ["Head first", "Tail first"], columns: ["Index.mono.num", "Item.mono.data.fill"] },
@@ -34,7 +44,7 @@ function fields(hash) {
 }
 
 /** @param {Part} part */
-function cell(part) {
+export function cell(part) {
   const bytes = bytesOf(part);
   const text = printable(bytes);
   if (text.length <= CELL_CHARACTERS) return h("div", {}, text);
@@ -60,7 +70,7 @@ class Collection {
     const all = isReversed ? [...this.rows.keys()].reverse() : [...this.rows.keys()];
     const has = (/** @type {Part} */ part) => (typeof part === "string" && part.includes(find)) || printable(bytesOf(part)).includes(find);
     const isExact = (/** @type {number} */ index) => Number(this.rows[index][0] === find);
-    const searched = this.type === TYPES.hash ? 2 : 1;
+    const { searched = 1 } = this.type;
     const indexes = find ? all.filter((index) => this.rows[index].slice(0, searched).some(has)).sort((a, b) => isExact(b) - isExact(a)) : all;
     this.found = { of: `${isReversed} ${find}`, indexes };
     return indexes;
@@ -90,19 +100,19 @@ class Collection {
   }
 
   draw() {
-    const { name, noun, position, columns } = this.type;
+    const { name, noun, position, columns, cells = (row) => row.map(cell) } = this.type;
     const { isReversed, find } = this.place.paging;
     const { start, indexes } = this.page();
-    if (indexes.length === 0) return h("p.empty", {}, `No ${noun} contains this text.`);
+    if (indexes.length === 0) return h("p.empty", {}, this.rows.length > 0 ? `No ${noun} contains this text.` : `The ${name.toLowerCase()} is empty.`);
     /** @type {(number: number) => Child} */
     const numbered = (number) => (find ? h("button", { "aria-label": `Go to ${position} ${number}`, onclick: () => this.jump(number) }, number) : String(number));
-    const rows = indexes.map((index) => [...(position ? [numbered(this.numberOf(index))] : []), ...this.rows[index].map(cell)]);
+    const rows = indexes.map((index) => [...(position ? [numbered(this.numberOf(index))] : []), ...cells(this.rows[index])]);
     // Another id replaces the table, which scrolls it back to the top.
     return Object.assign(table(name, columns, rows), { id: `page-${start}-${isReversed}-${find}` });
   }
 
   controls() {
-    const { noun, position, orders } = this.type;
+    const { noun, nouns = `${noun}s`, position, orders } = this.type;
     const { paging, goTo } = this.place;
     const { start, indexes, total } = this.page();
     const order = (/** @type {string} */ label, /** @type {number} */ index) =>
@@ -115,7 +125,7 @@ class Collection {
     return h(
       "div.search.tools",
       {},
-      h("input.mono", { id: "find", type: "search", ".value": paging.find, placeholder: `Search ${noun}s`, "aria-label": `Search ${noun}s`, autocomplete: "off", spellcheck: "false", oninput }),
+      h("input.mono", { id: "find", type: "search", ".value": paging.find, placeholder: `Search ${nouns}`, "aria-label": `Search ${nouns}`, autocomplete: "off", spellcheck: "false", oninput }),
       h("div.segments", {}, orders.map(order)),
       this.rows.length > PAGE_ROWS && h("form.actions", { onsubmit: submit((field) => this.jump(Number(field("number")))) }, target, h("button", {}, "Go")),
       h(
@@ -129,9 +139,15 @@ class Collection {
   }
 }
 
-/** @param {{ type: string, value: Part[] | Part[][] | Record<string, Part> }} encoded @param {Place} place */
+/** @param {Type} type @param {Part[][]} rows @param {Place} place */
+export function paged(type, rows, place) {
+  const shown = new Collection(type, rows, place);
+  const kind = `${type.name} of ${plural(rows.length, type.noun, type.nouns)}`;
+  return { kind, draw: () => shown.draw(), controls: rows.length > 0 ? () => shown.controls() : undefined };
+}
+
+/** A hash, set, sorted set or list. @param {{ type: string, value: Part[] | Part[][] | Record<string, Part> }} encoded @param {Place} place */
 export function collection({ type, value }, place) {
   const rows = Array.isArray(value) ? value.map((row) => [row].flat()) : fields(value);
-  const shown = new Collection(TYPES[type] ?? TYPES.set, rows, place);
-  return { kind: `${shown.type.name} of ${plural(rows.length, shown.type.noun)}`, draw: () => shown.draw(), controls: () => shown.controls() };
+  return paged(TYPES[type] ?? TYPES.set, rows, place);
 }

@@ -17,8 +17,8 @@ export const count = (number) => WHOLE.format(number);
 /** @param {number} number */
 export const short = (number) => SHORT.format(number);
 
-/** @type {(number: number, noun: string) => string} */
-export const plural = (number, noun) => `${count(number)} ${noun}${number === 1 ? "" : "s"}`;
+/** @type {(number: number, noun: string, nouns?: string) => string} */
+export const plural = (number, noun, nouns = `${noun}s`) => `${count(number)} ${number === 1 ? noun : nouns}`;
 
 /** @param {number} share 0 to 1 */
 export const percent = (share) => `${(share * 100).toFixed(1)}%`;

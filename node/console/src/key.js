@@ -155,7 +155,7 @@ export class KeyView {
     if (values.length === 0 && reading.lacksOwners) return [notice("bad", h("strong", {}, "Too few owners of this key responded. "), "It is unknown whether the key has a value.")];
     const stale = reading.lacksOwners && notice("warn", h("strong", {}, "Too few owners of this key responded. "), "Fallback replicas stood in, so this may be outdated.");
     if (values.length === 0) return [notice("idle", "This key has no value. It was never written, was deleted or has expired.")];
-    if (values.length === 1) return [stale, saved, valueCard("Value", values[0], reading, null)];
+    if (values.length === 1) return [stale, saved, valueCard("Value", values[0], reading, null), ...(values[0].cards?.() ?? [])];
     const way = mayWrite ? "Keep one of them, or edit one to merge them." : "You may not write to this bucket, so you cannot resolve this.";
     return [
       stale,

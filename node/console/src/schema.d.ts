@@ -202,6 +202,25 @@ export interface Owners {
 /** A field, value, member, score or item of a collection. */
 export type Part = string | number | { base64: string };
 
+export interface Stream {
+  /** Each entry is its ID, and its fields and values in turn. */
+  entries: [string, Part[]][];
+  groups: Group[];
+}
+
+export interface Group {
+  name: Part;
+  last_id: string;
+  consumers: Consumer[];
+}
+
+export interface Consumer {
+  name: Part;
+  seen_ms: number;
+  active_ms: number | null;
+  pending: { id: string }[];
+}
+
 export interface KeyName {
   bucket?: string;
   bucketBase64?: string;

@@ -6,6 +6,7 @@ import { collection } from "./collection.js";
 import { differences, textDifferences, words } from "./diff.js";
 import { asText, fromBase64, hex, utf8 } from "./format.js";
 import { SHOWN, markedBytes, markedText } from "./marks.js";
+import { stream } from "./stream.js";
 
 const PARTS = "application/vnd.kvasir.parts+json";
 /** Longer JSON is shown as it is stored. Indenting can multiply the length. */
@@ -22,7 +23,7 @@ const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{[]\s*[}\]]|[{}[\],:]|[^\s{}[\],:"
  * @property {string} kind
  * @property {string} [indented] if it is JSON
  */
-/** `controls` are those of how it is drawn. @typedef {Content & { draw: () => HTMLElement, controls?: () => HTMLElement }} Value */
+/** `controls` are those of how it is drawn, and `cards` follow its own. @typedef {Content & { draw: () => HTMLElement, controls?: () => HTMLElement, cards?: () => HTMLElement[] }} Value */
 
 /** Indents without parsing, which would round large numbers and drop repeated names. @param {string} json */
 function indent(json) {
@@ -65,7 +66,8 @@ function content(sibling) {
 export function readValues(siblings, place) {
   if (siblings.length === 1 && siblings[0].content_type === PARTS) {
     const bytes = fromBase64(siblings[0].value_b64);
-    return [{ sibling: siblings[0], bytes, text: null, ...collection(JSON.parse(asText(bytes) ?? ""), place) }];
+    const encoded = JSON.parse(asText(bytes) ?? "");
+    return [{ sibling: siblings[0], bytes, text: null, ...(encoded.type === "stream" ? stream(encoded.value, place) : collection(encoded, place)) }];
   }
   const all = siblings.map(content);
   // Indenting must not hide a difference, as it would one in white space.

@@ -103,3 +103,57 @@ onDatabase("a key's page follows its changes on either port", async (page) => {
   await redis("DEL note");
   await refreshed(".notice", "This key has no value");
 });
+
+/** The text of each cell of a table, by row. */
+const rowsOf = (page, name) => page.locator(`table[aria-label="${name}"] tbody tr`).evaluateAll((rows) => rows.map((row) => [...row.cells].map((cell) => cell.textContent)));
+
+async function putStream(key, value) {
+  const headers = { "content-type": "application/vnd.kvasir.parts+json" };
+  const response = await fetch(`${cluster.http(0)}/v1/kv/redis-0/${key}`, { method: "PUT", headers, body: JSON.stringify({ type: "stream", value }) });
+  assert.equal(response.status, 204, await response.text());
+}
+
+onDatabase("a stream shows its entries, groups and consumers, and users' text stays text", async (page) => {
+  await redis("XGROUP CREATE events <b>mail</b> 0 MKSTREAM");
+  await page.show(keyView("redis-0", "events"));
+  await shows(page, ".card", /Stream of 0 entries.*The stream is empty/);
+  assert.deepEqual(await rowsOf(page, "Consumer groups"), [["<b>mail</b>", "0-0", "0", "0", "0"]]);
+  // As numbers of JavaScript, the last two IDs would be equal.
+  const ids = ["9-0", "10-0", "1800000000123-0", "18446744073709551614-0", "18446744073709551615-0"];
+  for (const id of ids) await redis(`XADD events ${id} <i>to</i> <img> <i>to</i> "\\xff"`);
+  await redis(`XGROUP CREATE events "\\xfe" ${ids[3]}`);
+  await redis("XGROUP CREATECONSUMER events <b>mail</b> idle");
+  await redis("XREADGROUP GROUP <b>mail</b> worker<hr> COUNT 2 STREAMS events >");
+  await press(page, "Refresh");
+  await shows(page, ".card", "Stream of 5 entries");
+  const times = ["", "", "2027-01-15 08:00:00.123 UTC", "", ""];
+  assert.deepEqual(await rowsOf(page, "Stream"), ids.map((id, index) => [id, times[index], "<i>to</i><img><i>to</i>\\xff"]));
+  assert.deepEqual(await rowsOf(page, "Consumer groups"), [["<b>mail</b>", "10-0", "3", "2", "2"], ["\\xfe", ids[3], "1", "0", "0"]]);
+  const consumers = (await rowsOf(page, "Consumers")).map((row) => row.map((text) => text.replace(/^\d{4}-.* UTC$/, "time")));
+  assert.deepEqual(consumers, [["worker<hr>", "<b>mail</b>", "2", "9-0", "time", "time"], ["idle", "<b>mail</b>", "0", "", "time", "Never"]]);
+  assert.equal(await page.locator("main :is(b, i, img, hr)").count(), 0);
+});
+
+onDatabase("a long stream is paged and searched, and what is cut off is counted", async (page) => {
+  const entries = Array.from({ length: 450 }, (_, index) => [`${index + 1}-0`, ["job", "mail", "to", `user:${index + 1}.`]]);
+  entries[449][1] = Array.from({ length: 120 }, (_, index) => `part${index}`);
+  const consumers = Array.from({ length: 201 }, (_, index) => ({ name: `worker${index}`, seen_ms: 1, active_ms: null, pending: [] }));
+  await putStream("jobs", { entries, last_id: "450-0", entries_added: 450, max_deleted_id: "0-0", groups: [{ name: "all", last_id: "99-5", entries_read: null, consumers }] });
+  const ids = async () => (await rowsOf(page, "Stream")).map(([id]) => id);
+  await page.show(keyView("redis-0", "jobs"));
+  await shows(page, ".tools", "1–200 of 450");
+  assert.deepEqual(await rowsOf(page, "Consumer groups"), [["all", "99-5", "351", "201", "0"]]);
+  await shows(page, ".card", "The first 200 of 201 consumers");
+  await press(page, "Next");
+  assert.equal((await ids())[0], "201-0");
+  await press(page, "Newest first");
+  await shows(page, ".content tr:first-child", /^450-0.*part99Only the first 50 of 60 fields/);
+  await page.getByLabel("Search entries").fill("user:77.");
+  assert.deepEqual(await ids(), ["77-0"]);
+  await page.fill("#find", "77-0");
+  await page.reload();
+  await shows(page, ".tools", "4 found");
+  assert.deepEqual(await ids(), ["77-0", "377-0", "277-0", "177-0"]);
+  await page.fill("#find", "absent");
+  await shows(page, ".content", "No entry contains this text.");
+});
