@@ -15,6 +15,7 @@ import bitmaps
 import ordered_types
 import redis
 import several_keys
+import streams
 
 KEYS = [b"a", b"b", b"key three", b"\x00\xff"]
 VALUES = [b"", b"1", b"-7", b"word", b"two words\r\n", bytes(range(256)), b"x" * 5000]
@@ -180,8 +181,8 @@ class Connection:
                 return ("set", sorted(self.read() for _ in range(int(rest))))
             case b"%":
                 pairs = [(self.read(), self.read()) for _ in range(int(rest))]
-                assert len(dict(pairs)) == len(pairs), pairs
-                return dict(pairs)
+                # XREAD repeats a key that it was given twice.
+                return dict(pairs) if len(dict(pairs)) == len(pairs) else ("map", pairs)
         raise ConnectionError(f"not a reply: {line!r}")
 
 
@@ -274,6 +275,7 @@ def ordered_batch(rng, number):
 
 
 def compare(peer, ports, protocol, make_batch, rounds, seed):
+    agree = streams.same if make_batch is streams.batch else same
     rng = random.Random(f"{seed} {protocol}")
     redis_ = Connection(socket.AF_UNIX, peer, protocol)
     nodes = [Connection(socket.AF_INET, ("127.0.0.1", port), protocol) for port in ports]
@@ -286,9 +288,9 @@ def compare(peer, ports, protocol, make_batch, rounds, seed):
             if theirs == "+QUEUED":
                 queued.append(words)
             if words == [b"EXEC"] and isinstance(ours, list) and isinstance(theirs, list):
-                fits = len(ours) == len(theirs) and all(same(*triple) for triple in zip(queued, ours, theirs, strict=True))
+                fits = len(ours) == len(theirs) and all(agree(*triple) for triple in zip(queued, ours, theirs, strict=True))
             else:
-                fits = same(words, ours, theirs)
+                fits = agree(words, ours, theirs)
             if not fits:
                 where = f"--seed {seed}, RESP{protocol}, round {number}, {words!r}"
                 if len(batch) > 1:
@@ -308,6 +310,7 @@ def main():
     if arguments.serial:
         parts += [("several keys", several_keys.batch, protocol, 2500) for protocol in (2, 3)]
         parts += [("bitmaps and subsequences", bitmaps.batch, protocol, 1500) for protocol in (2, 3)]
+        parts += [("streams", streams.batch, protocol, 1000) for protocol in (2, 3)]
     for types, make_batch, protocol, rounds in parts:
         compare(arguments.peer, arguments.ports, protocol, make_batch, rounds, arguments.seed)
         print(f"{rounds} random commands on {types} returned the same replies as Redis over RESP{protocol}")

@@ -7,7 +7,8 @@ import pytest
 # After each reason the names of its tests without `test_`, as regular expressions between blanks.
 LEFT_OUT = {
     "HyperLogLog is not supported": "pf.*",
-    "streams and geospatial indexes are not supported": "geo.* x.*",
+    "geospatial indexes are not supported": "geo.*",
+    "expects a negative lag, and a group's lag is always exact": "xgroup_setid",
     "MONITOR is not supported": "watch_exec_no_unwatch watch_reset_unwatch",
     "a key cannot be empty": "zrangestore_empty_destination",
     "connects to the default port instead of the given server": "client_setinfo.*",
@@ -24,6 +25,7 @@ LEFT_OUT = {
     "expects Redis Cluster errors": "eval_crossslot mset_on_cluster_multiple_slots readonly_invalid_cluster_state",
 }
 ALSO_IN_MODE_REDIS = {
+    "the mode redis has no streams": "x.*",
     "the mode redis has no bitmaps": "bit.* get_set_bit pipeline_with_bitfield",
     "the mode redis has no blocking moves": "blmove brpoplpush.*",
     "the mode redis has no atomic multi-key operations": """
