@@ -12,6 +12,7 @@ use kvasir_pages::{Splice, Version};
 
 use crate::data::{BYTES_PER_WORK, Data, LOOKUP_WORK};
 use crate::error::{CommandError, CommandResult};
+use crate::interest::{Awaited, Interest};
 use crate::keyspace::{Entry, Keyspace, Stamp};
 use crate::outcome::Published;
 use crate::reply::ReplyWriter;
@@ -94,9 +95,8 @@ pub(crate) struct Call<'a> {
     pub may_block: bool,
     /// That of the key from which a blocking command has popped.
     pub popped_deadline_ms: Option<u64>,
-    /// The type that a blocking command has looked for without success, and how many of its first
-    /// keys it waits on.
-    pub awaited: Option<(RedisType, usize)>,
+    /// What a command that may block has looked for without success.
+    pub awaited: Option<Vec<Awaited>>,
 }
 
 fn of_kind(entry: Option<Entry>, kind: RedisType) -> CommandResult<Option<Entry>> {
@@ -139,6 +139,19 @@ impl<'a> Call<'a> {
             popped_deadline_ms: None,
             awaited,
         }
+    }
+
+    /// Lets the request wait for these keys, if it may block.
+    pub fn wait_for<'k>(&mut self, keys: impl IntoIterator<Item = (&'k Bytes, Interest)>) {
+        if !self.may_block {
+            return;
+        }
+        let awaited = |(key, interest): (&Bytes, Interest)| {
+            let entry = interest.may_be_met_by(None).then(|| self.peek(key)).flatten();
+            let deadline_ms = entry.and_then(|entry| entry.deadline_ms);
+            Awaited { database: self.database, key: key.clone(), interest, deadline_ms }
+        };
+        self.awaited = Some(keys.into_iter().map(awaited).collect());
     }
 
     /// Returns another seed on each call.

@@ -1,4 +1,4 @@
-//! One command's draft of a hash, set, sorted set or list. An absent key is an empty one.
+//! One command's draft of a hash, set, sorted set, list or stream. An absent key is an empty one.
 //!
 //! An operation that meets an unloaded page leaves that part out, and the command goes on. Its run
 //! does not count, but may find further pages to load.
@@ -71,7 +71,11 @@ impl Pages for Source<'_, '_> {
 }
 
 fn indexes(kind: RedisType) -> usize {
-    if kind == RedisType::SortedSet { 2 } else { 1 }
+    match kind {
+        RedisType::SortedSet => 2,
+        RedisType::Stream => crate::streams::INDEXES,
+        _ => 1,
+    }
 }
 
 pub(crate) fn wide(ranks: Range<usize>) -> Range<u64> {
@@ -142,7 +146,11 @@ impl Collection {
     }
 
     pub fn len(&self) -> usize {
-        self.tree.len(0) as usize
+        self.index_len(0)
+    }
+
+    pub fn index_len(&self, index: usize) -> usize {
+        self.tree.len(index) as usize
     }
 
     pub fn is_empty(&self) -> bool {
@@ -301,11 +309,16 @@ impl Collection {
             Self { deadline_ms: self.deadline_ms, ..Self::replacing(call, key, self.kind) };
         for index in 0..self.indexes() {
             let (mut probes, mut values) = (Vec::new(), Vec::new());
-            self.read(&mut call.data, index, (0..self.len(), Direction::Forward), |one| {
-                probes.push(Probe::new(values.len(), one.key, b""));
-                values.push(one.share(one.value));
-                Ok(())
-            })?;
+            self.read(
+                &mut call.data,
+                index,
+                (0..self.index_len(index), Direction::Forward),
+                |one| {
+                    probes.push(Probe::new(values.len(), one.key, b""));
+                    values.push(one.share(one.value));
+                    Ok(())
+                },
+            )?;
             match self.kind {
                 RedisType::List => copy.insert(&mut call.data, None, values.iter())?,
                 _ => copy.update(&mut call.data, (index, &mut probes), |at, value| {
@@ -318,6 +331,15 @@ impl Collection {
 
     /// Writes its changes. An empty collection leaves no key.
     pub fn save(self, call: &mut Call) -> CommandResult {
+        self.write(call, false)
+    }
+
+    /// Like [`Self::save`], for changes that no blocked client has to look at.
+    pub fn save_quietly(self, call: &mut Call) -> CommandResult {
+        self.write(call, true)
+    }
+
+    fn write(self, call: &mut Call, is_quiet: bool) -> CommandResult {
         let Self { key, kind, deadline_ms, mut tree, name, replaces, is_complete } = self;
         if !is_complete || (tree.is_empty() && !replaces) {
             return Ok(());
@@ -349,7 +371,11 @@ impl Collection {
             }
         }
         if let Some((value, splice)) = saved {
-            data.keyspace.put(database, &key, Some(Entry { kind, value, deadline_ms }), splice);
+            let entry = Entry { kind, value, deadline_ms };
+            match is_quiet {
+                true => data.keyspace.put_quietly(database, &key, entry, splice),
+                false => data.keyspace.put(database, &key, Some(entry), splice),
+            }
         }
         data.charge(0)
     }

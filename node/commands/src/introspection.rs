@@ -9,6 +9,7 @@ use crate::call::{Call, integer, keyword};
 use crate::collection::Collection;
 use crate::error::{CommandError, CommandResult};
 use crate::keyspace::Entry;
+use crate::subcommands::{help, wrong_arity};
 
 /// Estimated overhead per key, beyond its name and its value.
 const KEY_OVERHEAD_BYTES: usize = 64;
@@ -16,8 +17,6 @@ const KEY_OVERHEAD_BYTES: usize = 64;
 const EMBEDDED_MAX_BYTES: usize = 44;
 /// The size of a large collection is estimated from this many elements of each index.
 const SAMPLES: usize = 16;
-/// Redis quotes no more of an unknown subcommand.
-const QUOTED_MAX_BYTES: usize = 128;
 
 const OBJECT_HELP: &[&str] = &[
     "OBJECT <subcommand> [<arg> ...]. Subcommands are:",
@@ -55,7 +54,7 @@ pub(crate) fn object(call: &mut Call, args: &[Bytes]) -> CommandResult {
     let Some(property) = keyword(&args[1], PROPERTIES) else {
         return help(call, args, OBJECT_HELP);
     };
-    let [_, _, key] = args else { return Err(wrong_arity(call, &args[1])) };
+    let [_, _, key] = args else { return Err(wrong_arity(call.name, &args[1])) };
     let Some(entry) = call.read(key) else { return call.reply.null() };
     match property {
         Property::Encoding => {
@@ -81,6 +80,7 @@ fn encoding(call: &mut Call, key: &Bytes, entry: Entry) -> CommandResult<&'stati
         RedisType::String if entry.value.len() > EMBEDDED_MAX_BYTES => return Ok("raw"),
         RedisType::String => return Ok(parse_integer(&entry.value).map_or("embstr", |_| "int")),
         RedisType::List => return Ok("quicklist"),
+        RedisType::Stream => return Ok("stream"),
         RedisType::SortedSet => "skiplist",
         RedisType::Hash | RedisType::Set => "hashtable",
     };
@@ -106,15 +106,15 @@ fn value_bytes(call: &mut Call, key: &Bytes, entry: Entry) -> CommandResult<usiz
     let mut bytes = entry.value.len();
     if entry.tree().is_some() {
         let mut collection = Collection::of(call, key, entry)?;
-        let (length, mut sampled) = (collection.len(), 0);
-        let samples = length.min(SAMPLES);
         for index in 0..collection.indexes() {
+            let (length, mut sampled) = (collection.index_len(index), 0);
+            let samples = length.min(SAMPLES);
             collection.read(&mut call.data, index, (0..samples, Direction::Forward), |one| {
                 sampled += 2 + one.key.len() + one.value.len();
                 Ok(())
             })?;
+            bytes += sampled * length / samples.max(1);
         }
-        bytes += sampled * length / samples.max(1);
     }
     Ok(bytes)
 }
@@ -123,7 +123,7 @@ pub(crate) fn memory(call: &mut Call, args: &[Bytes]) -> CommandResult {
     if !args[1].eq_ignore_ascii_case(b"usage") {
         return help(call, args, MEMORY_HELP);
     }
-    let [_, _, key, options @ ..] = args else { return Err(wrong_arity(call, &args[1])) };
+    let [_, _, key, options @ ..] = args else { return Err(wrong_arity(call.name, &args[1])) };
     for option in options.chunks(2) {
         match option {
             [word, count] if word.eq_ignore_ascii_case(b"samples") && integer(count)? >= 0 => {}
@@ -133,26 +133,6 @@ pub(crate) fn memory(call: &mut Call, args: &[Bytes]) -> CommandResult {
     let Some(entry) = call.peek(key) else { return call.reply.null() };
     let bytes = value_bytes(call, key, entry)?;
     call.reply.count(KEY_OVERHEAD_BYTES + key.len() + bytes)
-}
-
-/// Answers the subcommand `HELP`, and refuses any other.
-fn help(call: &mut Call, args: &[Bytes], lines: &[&'static str]) -> CommandResult {
-    let subcommand = &args[1];
-    if !subcommand.eq_ignore_ascii_case(b"help") {
-        let quoted = &subcommand[..subcommand.len().min(QUOTED_MAX_BYTES)];
-        let advice = format!("'. Try {} HELP.", call.name.to_ascii_uppercase());
-        return Err(CommandError::quoting("ERR unknown subcommand '", quoted, &advice));
-    }
-    if args.len() != 2 {
-        return Err(wrong_arity(call, subcommand));
-    }
-    call.reply.array(lines.len())?;
-    lines.iter().try_for_each(|line| call.reply.simple(line))
-}
-
-fn wrong_arity(call: &Call, subcommand: &[u8]) -> CommandError {
-    let subcommand = String::from_utf8_lossy(subcommand).to_ascii_lowercase();
-    CommandError::wrong_arity(&format!("{}|{subcommand}", call.name))
 }
 
 #[cfg(test)]

@@ -55,6 +55,9 @@ pub trait Keyspace {
     /// Sets the key, or deletes it. A splice leads from its current value to the new one.
     fn put(&mut self, database: u8, key: &Bytes, entry: Option<Entry>, splice: Option<Splice>);
 
+    /// Like [`Self::put`], for a change that cannot end the wait of any blocking command.
+    fn put_quietly(&mut self, database: u8, key: &Bytes, entry: Entry, splice: Option<Splice>);
+
     fn stamp(&mut self, database: u8, key: &Bytes) -> Stamp;
 
     /// Returns when the key was last set or deleted, in Unix milliseconds, if that is still known.

@@ -8,16 +8,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvasir_core::version::RedisType::{self, List, SortedSet};
 use kvasir_pages::Direction::{self, Backward, Forward};
-use kvasir_script::Reply;
 
 use crate::call::{Call, at_least, keyword};
 use crate::collection::{Collection, take};
 use crate::error::{CommandError, CommandResult};
+use crate::interest::Interest;
 use crate::keyspace::Stamp;
 use crate::lists::{self, ENDS};
 use crate::request::RequestBuilder;
-use crate::scripts::read_reply;
+use crate::scripts::{flatten, read_reply};
 use crate::sorted_sets::reply_popped;
+use crate::streams::reads::Read;
 use crate::table::{self, Command};
 
 /// Parses the optional count after a pop's key.
@@ -72,7 +73,7 @@ impl<'a> Pop<'a> {
                 return self.pop(call, key, collection);
             }
         }
-        call.awaited = Some((self.kind, self.keys.len()));
+        call.wait_for(self.keys.iter().map(|key| (key, Interest::Element(self.kind))));
         call.reply.null_array()
     }
 
@@ -167,7 +168,7 @@ fn move_or_wait(
     move_element: fn(&mut Call, &[Bytes]) -> CommandResult,
 ) -> CommandResult {
     if call.may_block && call.peek_as(&args[1], List)?.is_none() {
-        call.awaited = Some((List, 1));
+        call.wait_for([(&args[1], Interest::Element(List))]);
         return call.reply.null_array();
     }
     move_element(call, args)
@@ -180,18 +181,15 @@ impl Command {
         let text = match self.name {
             "blmpop" | "bzmpop" => args.get(1),
             "blpop" | "brpop" | "bzpopmin" | "bzpopmax" | "blmove" | "brpoplpush" => args.last(),
+            "xread" | "xreadgroup" => return Read::parse(args).ok()?.timeout,
             _ => None,
         };
         check_timeout(text?).ok()
     }
-}
 
-/// Collects the strings and scores of a reply.
-fn flatten(reply: Reply, words: &mut Vec<Bytes>) {
-    match reply {
-        Reply::Bulk(word) => words.push(word),
-        Reply::Array(items) => items.into_iter().for_each(|item| flatten(item, words)),
-        _ => {}
+    /// Whether it removes what it returns, which is then lost unless a client gets it.
+    pub fn is_pop(&self) -> bool {
+        self.name.contains("pop") && !self.name.contains("push")
     }
 }
 

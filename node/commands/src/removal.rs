@@ -32,7 +32,8 @@ impl Pages for Branches<'_> {
     }
 }
 
-/// Deletes a number of leaves under a root, unless its key names it. Replies whether any are left.
+/// Takes the name of a root and a number of leaves, and deletes that many unless the root's key names
+/// it. Replies whether any are left.
 pub(crate) fn remove_pages(call: &mut Call, args: &[Bytes]) -> CommandResult {
     let (name, leaves) = (&args[1], integer(&args[2])?.unsigned_abs() as usize);
     let (_, tree_name, number) = split_page_name(name).ok_or(CommandError::SYNTAX)?;

@@ -13,7 +13,6 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use kvasir_core::access::Rights;
-use kvasir_core::version::RedisType;
 use smallvec::SmallVec;
 
 use crate::access::KeyUse;
@@ -21,6 +20,7 @@ use crate::call::{Call, Context, Grants, is_valid_key, stamp_of};
 use crate::counters::integer_text;
 use crate::data::BYTES_PER_WORK;
 use crate::error::{CommandError, CommandResult, Stopped};
+use crate::interest::Awaited;
 use crate::keyspace::{Keyspace, Stamp};
 use crate::outcome;
 use crate::table::{self, Command};
@@ -162,14 +162,6 @@ pub struct Request {
     conditions: Vec<Condition>,
     grants: Grants,
     may_block: bool,
-}
-
-/// A key whose change may end the wait of a blocking command, if it then has this type.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Awaited {
-    pub database: u8,
-    pub key: Bytes,
-    pub kind: RedisType,
 }
 
 pub struct RunReport {
@@ -324,18 +316,12 @@ impl Request {
         RunReport {
             work: call.data.work + call.reply.buffer.len() / BYTES_PER_WORK,
             has_added: call.data.has_added,
-            awaited: call.awaited.filter(|_| self.may_block).and_then(|one| self.awaited(one)),
+            awaited: call.awaited,
             outcome: match result {
                 Err(CommandError::Stopped(reason)) => Err(reason),
                 _ => Ok(outcome::finish(call.reply, call.hits, call.misses)),
             },
         }
-    }
-
-    fn awaited(&self, (kind, count): (RedisType, usize)) -> Option<Vec<Awaited>> {
-        let Item { database, command, args } = self.items.first()?;
-        let uses = (*command)?.key_uses(*database, &self.args[args.clone()]).take(count);
-        Some(uses.map(|used| Awaited { database: used.database, key: used.key, kind }).collect())
     }
 
     fn run_item(&self, item: &Item, call: &mut Call) -> CommandResult {

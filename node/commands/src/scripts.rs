@@ -144,10 +144,13 @@ fn run(call: &mut Call, source: &[u8], args: &[Bytes]) -> CommandResult {
 /// Runs one `redis.call`.
 fn call_command(call: &mut Call, args: &[Bytes], may_write: bool) -> CommandResult<Reply> {
     let Some(command) = find(&args[0]) else { return call_without_keys(call, args) };
-    if !command.accepts_arg_count(args.len()) {
+    let fits_subcommand = command.fits_subcommand(args);
+    if !command.accepts_arg_count(args.len()) || fits_subcommand == Some(false) {
         return Err(CommandError::new(
             "ERR Wrong number of args calling Redis command from script",
         ));
+    } else if fits_subcommand.is_none() {
+        return Err(CommandError::new("ERR Unknown Redis command called from script"));
     } else if command.is_script() {
         return Err(CommandError::new(NOT_ALLOWED));
     }
@@ -240,6 +243,15 @@ pub(crate) fn read_reply(encoded: &mut Bytes) -> Option<Reply> {
         (b'$', Ok(length)) => Reply::Bulk(encoded.split_to(length + 2).split_to(length)),
         (_, Ok(length)) => Reply::Array((0..length).map_while(|_| read_reply(encoded)).collect()),
     })
+}
+
+/// Collects the strings and scores of a reply.
+pub(crate) fn flatten(reply: Reply, words: &mut Vec<Bytes>) {
+    match reply {
+        Reply::Bulk(word) => words.push(word),
+        Reply::Array(items) => items.into_iter().for_each(|item| flatten(item, words)),
+        _ => {}
+    }
 }
 
 fn write_reply(writer: &mut ReplyWriter, reply: &Reply) -> CommandResult {

@@ -114,7 +114,8 @@ fn sorted(call: &mut Call, elements: Vec<Bytes>, options: &Options) -> CommandRe
 
 fn selected(call: &mut Call, key: &Bytes, options: &mut Options) -> CommandResult<Vec<Bytes>> {
     let entry = call.read(key);
-    if entry.as_ref().is_some_and(|one| [RedisType::String, RedisType::Hash].contains(&one.kind)) {
+    let sortable = [RedisType::List, RedisType::Set, RedisType::SortedSet];
+    if entry.as_ref().is_some_and(|one| !sortable.contains(&one.kind)) {
         return Err(CommandError::WRONG_TYPE);
     }
     let mut source = Collection::of_any(call, (key, RedisType::List), entry)?;

@@ -9,6 +9,8 @@ use crate::access::{KeyAccess, KeyUse};
 use crate::call::Call;
 use crate::data::OPERATION_WORK;
 use crate::error::{CommandError, CommandResult};
+use crate::streams::reads::stream_key_positions;
+use crate::streams::{claims, entries, groups, info, reads, whole};
 use crate::{
     bit_fields, bitmaps, combining, counters, hashes, introspection, keys, lcs, listings, lists,
     pops, removal, scripts, sets, sort, sorted_sets, strings, ttl, whole_keys,
@@ -48,6 +50,8 @@ enum LastKey {
     Before(usize),
     /// The argument at this position is no key, but the number of those that follow it.
     CountedAt(usize),
+    /// The keys are the first half of what follows `STREAMS`.
+    Streams,
 }
 
 const fn keys(first: usize, last: LastKey) -> KeyPositions {
@@ -65,6 +69,7 @@ const PAIRS: KeyPositions = KeyPositions { step: 2, ..ALL };
 const COUNTED: KeyPositions = keys(2, LastKey::CountedAt(1));
 const DECLARED: KeyPositions = keys(3, LastKey::CountedAt(2));
 const STORED: KeyPositions = keys(1, LastKey::CountedAt(2));
+const STREAMS: KeyPositions = keys(0, LastKey::Streams);
 
 pub(crate) const FEWER: &str = "fewer keys, elements or commands at a time";
 const COUNT: &str = "a smaller count";
@@ -75,49 +80,40 @@ const ZRANGE: &str = "ZRANGE in parts, by rank or with LIMIT";
 const ZREM: &str = "ZREMRANGEBYRANK in parts";
 const LRANGE: &str = "LRANGE in parts";
 const LMOVE: &str = "LRANGE in parts to find the element and LSET to mark it, or a sorted set";
-const SCANS: &str = "copying it in parts, with HSCAN, SSCAN, ZSCAN or LRANGE";
+const SCANS: &str = "copying it in parts, with HSCAN, SSCAN, ZSCAN, LRANGE or XRANGE";
+const PENDING: &str = "XACK or XCLAIM in parts first";
 const SORTED: &str = "ZRANGE on a sorted set";
 const SCAN: &str = "SCAN in steps";
 const GETRANGE: &str = "shorter strings, or GETRANGE in parts";
 const SCRIPT: &str = "a script that does a part, such as one step of SCAN, HSCAN or LRANGE";
 
-/// Lower codes are for the parts of a request that clients cannot name.
+/// Lower codes are for the parts of a request that clients cannot name, as are those from 512 on.
 pub(crate) const FIRST_CODE: usize = 8;
 
-/// Takes the name of a root, and a number of leaves.
-pub(crate) static REMOVE_PAGES: Command = Command {
-    code: 2,
-    name: "remove pages",
-    arity: 3,
-    keys: NONE,
-    access: KeyAccess::WRITE,
-    exact_access: None,
-    remedy: FEWER,
-    function: removal::remove_pages,
-};
+/// Returns a command that only Kvasir itself sends. Its function says what it takes.
+const fn hidden(
+    (code, name, arity): (usize, &'static str, i64),
+    (keys, access): (KeyPositions, KeyAccess),
+    function: fn(&mut Call, &[Bytes]) -> CommandResult,
+) -> Command {
+    Command { code, name, arity, keys, access, exact_access: None, remedy: FEWER, function }
+}
 
-/// Takes a key, and 1 or 0 for whether to read its value.
+pub(crate) static REMOVE_PAGES: Command =
+    hidden((2, "remove pages", 3), (NONE, KeyAccess::WRITE), removal::remove_pages);
 pub(crate) static READ_KEY: Command = Command {
-    code: 3,
-    name: "read key",
-    arity: 3,
-    keys: ONE,
-    access: KeyAccess::READ,
-    exact_access: None,
-    remedy: "reading it in parts on the Redis port, with HSCAN, SSCAN, ZSCAN or LRANGE",
-    function: whole_keys::read_key,
+    remedy: "reading it in parts on the Redis port, with HSCAN, SSCAN, ZSCAN, LRANGE or XRANGE",
+    ..hidden((3, "read key", 3), (ONE, KeyAccess::READ), whole_keys::read_key)
 };
-
-pub(crate) static UNLESS_FLUSHED: Command = Command {
-    code: 4,
-    name: "unless flushed",
-    arity: -5,
-    keys: keys(4, LastKey::At(4)),
-    access: KeyAccess::READ_WRITE,
-    exact_access: None,
-    remedy: FEWER,
-    function: pops::unless_flushed,
-};
+pub(crate) static UNLESS_FLUSHED: Command = hidden(
+    (4, "unless flushed", -5),
+    (keys(4, LastKey::At(4)), KeyAccess::READ_WRITE),
+    pops::unless_flushed,
+);
+pub(crate) static PUT_STREAM: Command =
+    hidden((7, "put stream", 3), (ONE, KeyAccess::WRITE), whole::put_stream);
+pub(crate) static PIN_IDS: Command =
+    hidden((512, "pin ids", -4), (STREAMS, KeyAccess::READ), reads::pin_ids);
 
 macro_rules! commands {
     (@optional) => { None };
@@ -305,6 +301,26 @@ commands! {
     155 "bitfield" -2 ONE READ_WRITE FEWER bit_fields::bitfield;
     156 "bitfield_ro" -2 ONE READ FEWER bit_fields::bitfield;
     157 "lcs" -3 TWO READ GETRANGE lcs::lcs;
+
+    158 "xadd" -5 ONE WRITE FEWER entries::xadd;
+    159 "xtrim" -4 ONE WRITE FEWER entries::xtrim;
+    160 "xdel" -3 ONE WRITE FEWER entries::xdel;
+    161 "xsetid" -3 ONE WRITE FEWER entries::xsetid;
+    162 "xlen" 2 ONE READ FEWER entries::xlen;
+    163 "xrange" -4 ONE READ COUNT entries::xrange;
+    164 "xrevrange" -4 ONE READ COUNT entries::xrevrange;
+    165 "xread" -4 STREAMS READ COUNT reads::xread;
+    166 "xreadgroup" -7 STREAMS READ_WRITE COUNT reads::xreadgroup;
+    167 "xgroup" -2 SECOND WRITE PENDING groups::xgroup;
+    168 "xack" -4 ONE WRITE FEWER claims::xack;
+    169 "xpending" -3 ONE READ COUNT claims::xpending;
+    170 "xclaim" -6 ONE READ_WRITE FEWER claims::xclaim;
+    171 "xautoclaim" -6 ONE READ_WRITE COUNT claims::xautoclaim;
+    172 "xinfo" -2 SECOND READ COUNT info::xinfo;
+}
+
+pub(crate) fn fits_arity(arity: i64, count: usize) -> bool {
+    if arity < 0 { count as i64 >= -arity } else { count as i64 == arity }
 }
 
 impl Command {
@@ -314,8 +330,7 @@ impl Command {
 
     /// `count` includes the name.
     pub fn accepts_arg_count(&self, count: usize) -> bool {
-        let count = count as i64;
-        if self.arity < 0 { count >= -self.arity } else { count == self.arity }
+        fits_arity(self.arity, count)
     }
 
     /// Like [`Self::may_write`] for one call. `args` begin with the name.
@@ -367,7 +382,7 @@ impl Command {
 
     /// A call with the wrong number of arguments has no keys.
     fn accesses<'a>(&self, args: &'a [Bytes]) -> impl Iterator<Item = (&'a Bytes, KeyAccess)> {
-        let KeyPositions { first, last, step } = self.keys;
+        let KeyPositions { mut first, last, step } = self.keys;
         let count = if self.accepts_arg_count(args.len()) { args.len() } else { 0 };
         let (end, counter) = match last {
             LastKey::At(last) => (last + 1, None),
@@ -375,6 +390,11 @@ impl Command {
             LastKey::CountedAt(at) => {
                 let keys = args.get(at).and_then(|keys| usize::try_from(parse_integer(keys)?).ok());
                 (at + 1 + keys.unwrap_or(0), Some(at))
+            }
+            LastKey::Streams => {
+                let positions = stream_key_positions(args);
+                first = positions.start;
+                (positions.end, None)
             }
         };
         let positions =
@@ -437,12 +457,9 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
 }
 
 pub(crate) fn by_code(code: usize) -> Option<&'static Command> {
-    match code.checked_sub(FIRST_CODE) {
-        Some(index) => COMMANDS.get(index),
-        None => {
-            [&REMOVE_PAGES, &READ_KEY, &UNLESS_FLUSHED].into_iter().find(|one| one.code == code)
-        }
-    }
+    let hidden = [&REMOVE_PAGES, &READ_KEY, &UNLESS_FLUSHED, &PUT_STREAM, &PIN_IDS];
+    let named = code.checked_sub(FIRST_CODE).and_then(|index| COMMANDS.get(index));
+    named.or_else(|| hidden.into_iter().find(|one| one.code == code))
 }
 
 #[cfg(test)]
@@ -479,7 +496,8 @@ mod tests {
             sinterstore sdiffstore sintercard zunion zinter zdiff zunionstore zinterstore \
             zdiffstore zintercard move sort sort_ro eval eval_ro evalsha evalsha_ro \
             blmove brpoplpush publish scan keys dbsize randomkey getbit setbit bitcount bitpos \
-            bitop bitfield bitfield_ro lcs";
+            bitop bitfield bitfield_ro lcs xadd xtrim xdel xsetid xlen xrange xrevrange xread \
+            xreadgroup xgroup xack xpending xclaim xautoclaim xinfo";
         for (code, name) in (8..).zip(released.split(' ')) {
             assert_eq!(by_code(code).unwrap().name, name);
         }
@@ -492,15 +510,16 @@ mod tests {
 
     #[test]
     fn writes_that_reveal_data_need_the_right_to_read() {
-        let reading =
-            "get k,getex k,setrange k 0 '',mget a b,touch k,ttl k,object help,sort k,eval_ro s 0";
+        let reading = "get k,getex k,setrange k 0 '',mget a b,touch k,ttl k,object help,sort k,eval_ro s 0,\
+            xread streams k 0,xinfo stream k";
         let blind = "set k v,set k v ex 1,set k v keepttl,setex k 1 v,mset k v,del k,append k v,\
             setrange k 0 v,hset k f v,hdel k f,sadd k m,srem k m,zadd k 1 m,zrem k m,lpush k v,\
-            lset k 0 v,ltrim k 0 1";
+            lset k 0 v,ltrim k 0 1,xadd k * f v,xack k g 1";
         let revealing = "set k v get,set k v xx,setnx k v,msetnx k v,getset k v,getdel k,\
             getex k persist,expire k 1,persist k,incr k,incrbyfloat k 1,rename a b,copy a b,\
             copy a b db 3,set,spop k,hsetnx k f v,hincrby k f 1,zadd k ch 1 m,zpopmin k,\
-            lpushx k v,lpop k,lrem k 0 v,smove a b m,sunionstore a b,sort k store l,eval s 0";
+            lpushx k v,lpop k,lrem k 0 v,smove a b m,sunionstore a b,sort k store l,eval s 0,\
+            xreadgroup group g c streams k >,xclaim k g c 0 1";
         let both = Rights::READ | Rights::WRITE;
         for (lines, needed) in [(reading, Rights::READ), (blind, Rights::WRITE), (revealing, both)]
         {

@@ -1,6 +1,7 @@
 //! Reads a key of any type with its version, for ports that have no Redis commands.
 
 use bytes::Bytes;
+use kvasir_core::redis::stream::WholeStream;
 use kvasir_core::version::{RedisType, Version, Versioned};
 use kvasir_pages::Direction::Forward;
 
@@ -11,12 +12,13 @@ use crate::error::CommandResult;
 use crate::keyspace::Stamp;
 use crate::request::RequestBuilder;
 use crate::scores::decode_score;
+use crate::streams;
 use crate::table::READ_KEY;
 
 /// Begins a reply that is no error.
 const FOUND: u8 = 0;
 
-/// The stamp, the time of the last write, the type and deadline, and the elements.
+/// The stamp, the time of the last write, the type and deadline, and the elements. A stream follows.
 type Encoded = (Stamp, Option<u64>, Option<(RedisType, Option<u64>)>, Vec<Bytes>);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -27,6 +29,7 @@ pub struct WholeKey {
     /// A string by itself, or the items or members of a collection. A field is followed by its value,
     /// and a member of a sorted set by its [encoded](kvasir_core::redis::Score::encode) score.
     pub elements: Vec<Bytes>,
+    pub stream: Option<WholeStream>,
 }
 
 impl RequestBuilder {
@@ -40,7 +43,9 @@ impl RequestBuilder {
 impl WholeKey {
     /// Returns `None` if the reply is an error.
     pub fn decode(reply: &[u8]) -> Option<Self> {
-        let encoded: Encoded = postcard::from_bytes(reply.strip_prefix(&[FOUND])?).ok()?;
+        let (encoded, rest): (Encoded, _) =
+            postcard::take_from_bytes(reply.strip_prefix(&[FOUND])?).ok()?;
+        let stream = (!rest.is_empty()).then(|| postcard::from_bytes(rest)).transpose().ok()?;
         let (stamp @ [incarnation, epoch, counter], written_ms, live, elements) = encoded;
         let record = written_ms.map(|written_ms| Versioned {
             incarnation,
@@ -50,7 +55,7 @@ impl WholeKey {
             kind: live.map_or(RedisType::String, |(kind, _)| kind),
             value: live.map(|_| Bytes::new()),
         });
-        Some(Self { stamp, record, elements })
+        Some(Self { stamp, record, elements, stream })
     }
 }
 
@@ -67,14 +72,21 @@ fn elements(call: &mut Call, mut collection: Collection) -> CommandResult<Vec<By
     })
 }
 
+/// Takes a key, and 1 or 0 for whether to read its value.
 pub(crate) fn read_key(call: &mut Call, args: &[Bytes]) -> CommandResult {
     let key = &args[1];
     check_key(key)?;
     let entry = call.peek(key);
     let live = entry.as_ref().map(|entry| (entry.kind, entry.deadline_ms));
+    let mut stream = None;
     let elements = match entry.filter(|_| args[2] == "1") {
         None => Vec::new(),
         Some(entry) if entry.kind == RedisType::String => vec![entry.value],
+        Some(entry) if entry.kind == RedisType::Stream => {
+            let tree = Collection::of(call, key, entry)?;
+            stream = Some(streams::whole::read(&mut call.data, tree)?);
+            Vec::new()
+        }
         Some(entry) => Collection::of(call, key, entry).and_then(|all| elements(call, all))?,
     };
     call.reply.reserve(elements.iter().map(|element| 1 + element.len()).sum())?;
@@ -82,5 +94,11 @@ pub(crate) fn read_key(call: &mut Call, args: &[Bytes]) -> CommandResult {
     let encoded: Encoded = (call.stamp(key), written_ms, live, elements);
     call.reply.buffer.push(FOUND);
     call.reply.buffer.append(&mut postcard::to_vec(&encoded).expect("a vector takes plain data"));
+    if let Some(stream) = stream {
+        call.reply.reserve(stream.words().map(Bytes::len).sum())?;
+        call.reply
+            .buffer
+            .append(&mut postcard::to_vec(&stream).expect("a vector takes plain data"));
+    }
     call.reply.reserve(0)
 }

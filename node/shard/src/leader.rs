@@ -273,6 +273,7 @@ impl Leader {
     pub fn tick(&mut self, host: &impl Host, stores: &mut Vec<Store>) {
         self.refuse_overdue(host);
         self.forget_absent_senders(host.now_ms());
+        self.blocked.note_ended_keys(host);
         self.lookups.forget_ended(&self.waiting);
         self.large_replies.remove_lost(host.now_ms());
         self.carry_forward(host);

@@ -80,6 +80,7 @@ mod serial_http;
 mod serial_limits;
 mod serial_port;
 mod serial_races;
+mod serial_streams;
 mod serial_takeovers;
 mod shapes;
 mod siblings;

@@ -248,6 +248,7 @@ fn full_disks_let_collections_shrink() {
     run(async {
         let db = cluster(35, (3, 3), &[SMALL_PAGES]).await;
         assert_eq!(db.command(0, &many("RPUSH l", "#", 0..2_000)).await, "2000");
+        script(&db, 0, "XADD x 1 f v; XGROUP CREATE x g 0").await;
         sleep_secs(3).await;
         (0..3).for_each(|host| db.disk(host).use_up_space());
         for _ in 0..20 {
@@ -255,7 +256,10 @@ fn full_disks_let_collections_shrink() {
             sleep(Duration::from_millis(200)).await;
         }
         assert!(db.command(1, "RPUSH l more").await.starts_with("-MISCONF"));
+        assert!(db.command(1, "XADD x 2 f v").await.starts_with("-MISCONF"));
         assert_eq!(script(&db, 2, "LPOP l; LTRIM l 0 0; LPOP l").await, "0; OK; 1");
+        let consume = "XREADGROUP GROUP g c STREAMS x >; XACK x g 1; XDEL x 1; DEL x";
+        assert_eq!(script(&db, 2, consume).await, "x 1-0 f v; 1; 1; 1");
         wait_for_pages(&db, 0, 10).await;
     });
 }

@@ -81,12 +81,16 @@ fn watch_reports_a_redis_command() {
 #[test]
 fn collections_are_read_written_listed_and_backed_up_whole() {
     run(async {
-        const READ: &str = "HLEN h; HGET h f299; LRANGE l 0 -1; ZSCORE z m; SMEMBERS s; GET t";
+        const READ: &str = "HLEN h; HGET h f299; LRANGE l 0 -1; ZSCORE z m; SMEMBERS s; GET t; \
+            XLEN x; XRANGE x - 2; XPENDING x g";
         let db = cluster(3, (3, 3), &["redis.page_bytes=256B"]).await;
         db.for_each_number(0, 300, "HSET h f# v#").await;
         script(&db, 0, "RPUSH l b a; ZADD z 0.1 m; SADD s m; SET t text EX 1000").await;
-        let contents = "300; v299; b a; 0.1; m; text";
-        for key in ["h", "l", "z", "s"] {
+        db.for_each_number(0, 50, "XADD x #-1 f v#").await;
+        script(&db, 0, "XGROUP CREATE x g 0; XREADGROUP GROUP g c COUNT 2 STREAMS x >; XDEL x 0-1")
+            .await;
+        let contents = "300; v299; b a; 0.1; m; text; 49; 1-1 f v1 2-1 f v2; 2 0-1 1-1 c 2";
+        for key in ["h", "l", "z", "s", "x"] {
             let body = db.http(1, Method::GET, &format!("/v1/kv/redis-0/{key}"), "").await.text();
             assert_eq!(put(&db, 2, ("content-type", MEDIA_TYPE), &body).await.status, 204);
             assert_eq!(db.command(0, &format!("RENAME k {key}")).await, "OK");

@@ -86,11 +86,11 @@ Exit code 0 means that every line was acknowledged. Otherwise the error names th
 unacknowledged line.
 
 A URL, redis[s]://[USER[:PASSWORD]@]HOST[:PORT][/DB], names a running Redis or Valkey. Its strings,
-hashes, sets, sorted sets and lists are copied with their TTLs, and nothing is written to it. The
-bucket must be empty unless --overwrite is given. Progress is saved in
-redis-HOST-PORT-DB.kvasir-import. Keys that Kvasir cannot hold or use, such as streams and
-HyperLogLogs, are skipped and listed. The exit code is then 7, as it is for loaded functions and
-geospatial indexes. To import an RDB or AOF file, load it into a Redis or Valkey first.")]
+hashes, sets, sorted sets, lists and streams are copied with their TTLs, and nothing is written to
+it. The bucket must be empty unless --overwrite is given. Progress is saved in
+redis-HOST-PORT-DB.kvasir-import. Keys that Kvasir cannot hold or use, such as HyperLogLogs, or
+streams in the mode redis, are skipped and listed. The exit code is then 7, as it is for loaded
+functions and geospatial indexes. To import an RDB or AOF file, load it into a Redis or Valkey first.")]
 pub struct Import {
     /// The file to read, - for standard input, or a redis:// or rediss:// URL
     #[arg(value_name = "FILE|URL", value_parser = PathBufValueParser::new().map(file))]

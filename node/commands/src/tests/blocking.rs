@@ -1,7 +1,7 @@
 //! What blocking requests wait for, and how their items go back.
 
 use super::{MemoryKeyspace, request, text, words};
-use crate::{Reply, Request, RequestBuilder, Stamp, find};
+use crate::{Interest, Reply, Request, RequestBuilder, Stamp, find};
 
 /// Returns the reply and the stamp of a blocking request.
 fn block(keyspace: &mut MemoryKeyspace, line: &str, resp3: bool) -> (bytes::Bytes, Stamp) {
@@ -16,16 +16,28 @@ fn block(keyspace: &mut MemoryKeyspace, line: &str, resp3: bool) -> (bytes::Byte
 fn only_a_blocking_request_that_finds_nothing_waits_for_its_sources() {
     let mut keyspace = MemoryKeyspace::new();
     keyspace.expect(&[("rpush full v; set text v; brpoplpush a b 0; blpop a 0", ":1 +OK $-1 *-1")]);
+    keyspace.expect(&[("xgroup create x g $ mkstream; xread block 0 streams x 0", "+OK *-1")]);
     assert_eq!(keyspace.awaited, None);
     for (line, expected) in [
         ("blpop a b 0", Some("a:list b:list")),
         ("bzmpop 0 1 z max", Some("z:zset")),
         ("blmove a full left left 0", Some("a:list")),
+        ("xread block 0 streams x a 5 +", Some("x:5-0 a:0-0")),
+        ("xreadgroup group g c block 0 streams x >", Some("x:g")),
+        ("xreadgroup group g c block 0 streams x 0", None),
+        ("xreadgroup group none c block 0 streams x >", None),
         ("blpop a text 0", None),
         ("blpop a full 0", None),
     ] {
         let (reply, _) = block(&mut keyspace, line, false);
-        let name = |one: &crate::Awaited| format!("{}:{}", one.key.escape_ascii(), one.kind.name());
+        let name = |one: &crate::Awaited| {
+            let interest = match &one.interest {
+                Interest::Element(kind) => kind.name().to_string(),
+                Interest::EntryAfter(id) => id.to_string(),
+                Interest::Group(name) => name.escape_ascii().to_string(),
+            };
+            format!("{}:{interest}", one.key.escape_ascii())
+        };
         let awaited =
             keyspace.awaited.as_ref().map(|all| Vec::from_iter(all.iter().map(name)).join(" "));
         assert_eq!(

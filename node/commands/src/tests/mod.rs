@@ -4,6 +4,7 @@ mod blocking;
 mod collections;
 mod properties;
 mod scripts;
+mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -42,11 +43,13 @@ pub struct MemoryKeyspace {
     /// The keys of all calls of `get` and `stamp`.
     pub reads: Vec<Location>,
     pub puts: Vec<Location>,
+    pub quiet_puts: usize,
     pub dead_roots: Vec<Bytes>,
     /// What the last request has taken: the work of its last run, and the records of each round.
     pub work: usize,
     pub loads: Vec<usize>,
     pub awaited: Option<Vec<crate::Awaited>>,
+    pub has_added: bool,
     version: Version,
     trees: u32,
 }
@@ -83,6 +86,11 @@ impl Keyspace for MemoryKeyspace {
             check_splice(old.as_ref().map(|old| &old.value), splice, &entry.value);
             self.entries.insert(location(database, key), entry);
         }
+    }
+
+    fn put_quietly(&mut self, database: u8, key: &Bytes, entry: Entry, splice: Option<Splice>) {
+        self.quiet_puts += 1;
+        self.put(database, key, Some(entry), splice);
     }
 
     fn stamp(&mut self, database: u8, key: &Bytes) -> Stamp {
@@ -204,6 +212,7 @@ impl MemoryKeyspace {
             let missing = std::mem::take(&mut self.missing);
             if missing.is_empty() {
                 (self.work, self.awaited) = (report.work, report.awaited);
+                self.has_added = report.has_added;
                 return report.outcome;
             }
             *self = before.unwrap();

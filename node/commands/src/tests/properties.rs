@@ -26,7 +26,10 @@ fn call() -> impl Strategy<Value = RandomCall> {
     let keys = vec(select(words(KEYS)), 2);
     let values = vec(select(words(VALUES)), 3);
     let parts = (select(words(SUBCOMMANDS)), keys, values, vec(options, 0..3));
-    let commands = COMMANDS.iter().filter(|command| !command.is_script() && !command.is_keyless());
+    let commands = COMMANDS.iter().filter(|command| {
+        // Those on streams have a grammar of their own, in `streams.rs`.
+        !command.is_script() && !command.is_keyless() && !command.name.starts_with('x')
+    });
     let commands = select(Vec::from_iter(commands));
     (0..9_u8, commands, parts, 0..16_usize).prop_map(|(database, command, parts, noise)| {
         let ((subcommand, mut keys, values, options), name) = (parts, command.name);
@@ -130,7 +133,7 @@ fn contents(keyspace: &mut MemoryKeyspace) -> Vec<(Location, Option<u64>, String
 }
 
 /// Runs a request, and checks that it keeps to what [`Request::keys`] says.
-fn run_as_declared(request: &Request, keyspace: &mut MemoryKeyspace) -> Outcome {
+pub fn run_as_declared(request: &Request, keyspace: &mut MemoryKeyspace) -> Outcome {
     keyspace.reads.clear();
     keyspace.puts.clear();
     let outcome = keyspace.outcome(request);

@@ -5,6 +5,7 @@
 //! {"type":"set","value":["member",{"base64":"AP8="}]}
 //! {"type":"zset","value":[["first",1.5],["last","inf"]]}
 //! {"type":"list","value":["head","tail"]}
+//! {"type":"stream","value":{"entries":[["1-0",["field","value"]]]}}
 //! ```
 //! Bytes that are not UTF-8 are written as base64. A hash with such a field name becomes a list of
 //! pairs, since object keys must be strings.
@@ -20,6 +21,7 @@ use serde::{Deserialize, Serialize};
 use super::change::PendingEntry;
 use super::key::RedisKey;
 use super::resolve::RedisType;
+use super::stream::WholeStream;
 
 use super::Score;
 use crate::version::list_items::{ListItems, pack};
@@ -31,13 +33,14 @@ pub const MEDIA_TYPE: &str = "application/vnd.kvasir.parts+json";
 /// The value is not an encoded collection. Nothing was stored, and a retry fails again.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the value is not a hash, set, sorted set or list in the JSON format that reads return: {0}"
+    "the value is not a hash, set, sorted set, list or stream in the JSON format that reads \
+     return: {0}"
 )]
 pub struct InvalidCollection(String);
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
-enum Text<'a> {
+pub(super) enum Text<'a> {
     Plain(Cow<'a, str>),
     Base64 { base64: String },
 }
@@ -57,6 +60,14 @@ enum Collection<'a> {
     #[serde(rename = "zset")]
     SortedSet(Vec<(Text<'a>, JsonScore)>),
     List(Vec<Text<'a>>),
+    Stream(WholeStream),
+}
+
+#[derive(Debug)]
+pub enum Decoded {
+    /// The entries of a write that replaces the whole key.
+    Elements(Vec<PendingEntry>),
+    Stream(WholeStream),
 }
 
 #[derive(Serialize, Deserialize)]
@@ -99,14 +110,17 @@ impl<'a> From<&'a [u8]> for Text<'a> {
 }
 
 impl Text<'_> {
-    fn into_bytes(self) -> Result<Bytes, InvalidCollection> {
+    pub(super) fn into_bytes(self) -> Result<Bytes, base64::DecodeError> {
         match self {
             Self::Plain(text) => Ok(text.into_owned().into()),
-            Self::Base64 { base64 } => STANDARD
-                .decode(base64)
-                .map(Bytes::from)
-                .map_err(|error| InvalidCollection(error.to_string())),
+            Self::Base64 { base64 } => STANDARD.decode(base64).map(Bytes::from),
         }
+    }
+}
+
+impl From<base64::DecodeError> for InvalidCollection {
+    fn from(error: base64::DecodeError) -> Self {
+        Self(error.to_string())
     }
 }
 
@@ -140,6 +154,10 @@ pub fn encode_list<'a>(items: impl Iterator<Item = &'a Bytes>) -> Bytes {
     serde_json::to_vec(&collection).unwrap_or_default().into()
 }
 
+pub fn encode_stream(stream: WholeStream) -> Bytes {
+    serde_json::to_vec(&Collection::Stream(stream)).unwrap_or_default().into()
+}
+
 impl Payload {
     /// Like [`Self::value`], but returns a score or a list as text, for people who inspect records.
     pub fn readable_value(&self) -> Option<Bytes> {
@@ -160,7 +178,7 @@ pub(super) fn render(key: &RedisKey) -> Payload {
         Some(RedisType::Set) => encode_set(key.elements().map(|(name, _)| name)),
         Some(RedisType::SortedSet) => encode_sorted_set(key.scores()),
         Some(RedisType::List) => encode_list(key.items()),
-        Some(RedisType::String) | None => {
+        Some(RedisType::String | RedisType::Stream) | None => {
             let bytes = key.value().unwrap_or_default();
             return Payload::Value { bytes, content_type: None };
         }
@@ -168,11 +186,7 @@ pub(super) fn render(key: &RedisKey) -> Payload {
     Payload::Value { bytes, content_type: Some(MEDIA_TYPE.to_owned()) }
 }
 
-/// Decodes a collection into the entries of a write that replaces the whole key.
-pub fn decode(
-    value: &[u8],
-    expires_ms: Option<u64>,
-) -> Result<Vec<PendingEntry>, InvalidCollection> {
+pub fn decode(value: &[u8], expires_ms: Option<u64>) -> Result<Decoded, InvalidCollection> {
     let collection: Collection<'_> =
         serde_json::from_slice(value).map_err(|error| InvalidCollection(error.to_string()))?;
     let field = |name: Text<'_>, value: Text<'_>| {
@@ -183,18 +197,20 @@ pub fn decode(
     };
     let entry = |payload, expires_ms| PendingEntry { payload, expires_ms, timestamp: None };
     let elements: Vec<Payload> = match collection {
-        Collection::List(items) if items.is_empty() => Ok(Vec::new()),
+        Collection::Stream(stream) => {
+            return stream.validated().map(Decoded::Stream).map_err(InvalidCollection);
+        }
+        Collection::List(items) if items.is_empty() => Ok::<_, InvalidCollection>(Vec::new()),
         Collection::List(items) => {
             let items: Result<Vec<_>, _> = items.into_iter().map(Text::into_bytes).collect();
             let list =
                 Payload::List { items: ListItems::Packed(pack(items?.iter())), keeps_ttl: false };
-            return Ok(vec![entry(list, expires_ms)]);
+            return Ok(Decoded::Elements(vec![entry(list, expires_ms)]));
         }
         Collection::SortedSet(members) => members.into_iter().map(scored).collect(),
-        Collection::Set(names) => names
-            .into_iter()
-            .map(|name| name.into_bytes().map(Payload::Member))
-            .collect::<Result<_, _>>(),
+        Collection::Set(names) => {
+            names.into_iter().map(|name| Ok(Payload::Member(name.into_bytes()?))).collect()
+        }
         Collection::Hash(Fields::Named(fields)) => {
             fields.into_iter().map(|(name, value)| field(Text::Plain(name), value)).collect()
         }
@@ -204,5 +220,6 @@ pub fn decode(
     }?;
     let ttl = expires_ms.map(|at| entry(Payload::Ttl, Some(at)));
     let elements = elements.into_iter().map(|payload| entry(payload, None));
-    Ok([entry(Payload::Tombstone, None)].into_iter().chain(ttl).chain(elements).collect())
+    let entries = [entry(Payload::Tombstone, None)].into_iter().chain(ttl).chain(elements);
+    Ok(Decoded::Elements(entries.collect()))
 }

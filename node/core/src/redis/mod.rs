@@ -13,6 +13,7 @@
 //!   [`sorted_set`] or [`list`]. Three of those share `elements`, and numbers share `cell`.
 //! - Writing: `change` turns what the commands did into entries, and `timing` dates them.
 //! - Other protocols: `latest` presents a key as one value, and [`json`] encodes a collection.
+//!   [`stream`] is the form in which a whole stream travels.
 
 mod cell;
 mod change;
@@ -37,6 +38,7 @@ mod scan;
 mod score;
 mod set;
 pub mod sorted_set;
+pub mod stream;
 mod string;
 mod table;
 mod timing;

@@ -48,7 +48,7 @@ fn total(kind: RedisType, bytes: usize, written_ms: u64) -> Option<Sibling> {
             Payload::List { items: ListItems::Packed(length_and_hash(bytes, 0)), keeps_ttl: true }
         }
         // Their own shapes are short.
-        RedisType::String | RedisType::List => return None,
+        RedisType::String | RedisType::List | RedisType::Stream => return None,
     };
     Some(Sibling { timestamp: Timestamp::from_millis(written_ms), expires_ms: None, payload })
 }

@@ -11,11 +11,13 @@ pub enum RedisType {
     Set,
     SortedSet,
     List,
+    /// Only in a database of mode `serial`.
+    Stream,
 }
 
 impl RedisType {
-    pub(super) const ALL: [Self; 5] =
-        [Self::String, Self::Hash, Self::Set, Self::SortedSet, Self::List];
+    pub const ALL: [Self; 6] =
+        [Self::String, Self::Hash, Self::Set, Self::SortedSet, Self::List, Self::Stream];
 
     /// Returns the reply of `TYPE`.
     pub fn name(self) -> &'static str {
@@ -25,6 +27,7 @@ impl RedisType {
             Self::Set => "set",
             Self::SortedSet => "zset",
             Self::List => "list",
+            Self::Stream => "stream",
         }
     }
 }

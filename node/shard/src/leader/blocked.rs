@@ -1,17 +1,20 @@
 //! The requests that wait for an element, in the order of their arrival.
 //!
-//! Directly after a request has changed a key, its waiters run again, until the key is gone. One that
-//! first needs a load or room is *awake* meanwhile, and those behind it wait for its end.
+//! Directly after a request has changed a key, its waiters run again, until one finds nothing: those
+//! behind it with a like interest would find nothing either. One that first needs a load or room is
+//! *awake* meanwhile, and those behind it wait for its end.
 //!
 //! None of this is in the journal. The leader may forget any waiter, since its sender's next report
 //! shows that. So it forgets one whose sender may be dead, instead of giving it an element.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Bound::{Excluded, Unbounded};
 
 use bytes::Bytes;
 use foldhash::HashMap;
-use kvasir_commands::Awaited;
+use kvasir_commands::{Awaited, Interest};
 use kvasir_core::id::NodeId;
+use kvasir_core::ring::DATABASES;
 use kvasir_core::version::{RedisType, Versioned};
 
 use super::Leader;
@@ -27,21 +30,38 @@ const SILENT_MS: u64 = 3 * REPORT_MS;
 const ABSENT_MS: u64 = 5_000;
 /// The reply that goes with a younger receipt may still be on its way.
 const FRESH_RECEIPT_MS: u64 = 2 * REPORT_MS;
+/// The pause between two passes over all queues for expired keys.
+const EXPIRY_PAUSE_MS: u64 = 1_000;
 
 struct Waiter {
     job: Job,
-    keys: Vec<(Key, RedisType)>,
+    keys: Vec<(Key, Interest)>,
     /// Its reply for a timeout, and the last batch that this has seen.
     timeout: (Bytes, u64),
     is_awake: bool,
+    /// The last change that it has looked at.
+    checked: u64,
 }
 
-/// A key that may now have an element for its waiters from this turn on.
-#[derive(Clone)]
+/// Those that wait for one key.
+#[derive(Default)]
+struct Queue {
+    turns: BTreeSet<(Interest, u64)>,
+    /// The key's type after its last change.
+    kind: Option<RedisType>,
+    /// The number of that change.
+    changed: u64,
+    /// When the key expires, if that ends a wait.
+    deadline_ms: Option<u64>,
+    /// Whether it has a signal that has not begun.
+    is_signalled: bool,
+}
+
+/// A pass over the queue of a key that has changed.
 struct Signal {
     key: Key,
-    kind: RedisType,
-    from: u64,
+    /// How far it has come.
+    after: Option<(Interest, u64)>,
 }
 
 #[derive(Default)]
@@ -49,10 +69,14 @@ pub(super) struct Blocked {
     /// By their turns, which are in the order of arrival.
     waiters: BTreeMap<u64, Waiter>,
     turns: BTreeMap<RequestId, u64>,
-    /// The turns of those that wait for each key, by the type that they need.
-    queues: HashMap<Key, BTreeSet<(RedisType, u64)>>,
+    queues: HashMap<Key, Queue>,
     signals: VecDeque<Signal>,
+    /// Those of the databases, when they were last checked for a flush.
+    incarnations: [u64; DATABASES.len()],
+    next_expiry_ms: Option<u64>,
     last_turn: u64,
+    /// Numbers the changes, so that a waiter runs once for a request that changes many of its keys.
+    last_change: u64,
     bytes: usize,
 }
 
@@ -60,19 +84,21 @@ fn kind_of(record: &Bytes) -> Option<RedisType> {
     Versioned::decode_record(record).ok().filter(|one| one.value.is_some()).map(|one| one.kind)
 }
 
+/// Returns the place in a queue after all who would find nothing if one with this interest does.
+fn end_of_line(interest: Interest) -> (Interest, u64) {
+    (interest.last_alike(), u64::MAX)
+}
+
 impl Waiter {
     fn bytes(&self) -> usize {
         self.job.bytes + WAITER_BYTES * (1 + self.keys.len())
     }
+}
 
-    /// Lets those go on that have waited for it to end.
-    fn fall_asleep(&mut self, signals: &mut VecDeque<Signal>) {
-        if std::mem::take(&mut self.is_awake) {
-            signals.extend(self.keys.iter().cloned().map(|(key, kind)| Signal {
-                key,
-                kind,
-                from: 0,
-            }));
+impl Queue {
+    fn signal(&mut self, key: &Key, signals: &mut VecDeque<Signal>) {
+        if !std::mem::replace(&mut self.is_signalled, true) {
+            signals.push_back(Signal { key: key.clone(), after: None });
         }
     }
 }
@@ -83,12 +109,46 @@ impl Blocked {
     }
 
     pub fn note(&mut self, Change { key, record }: &Change) {
-        if self.queues.contains_key(key) {
-            self.signals.extend(kind_of(record).map(|kind| Signal {
-                key: key.clone(),
-                kind,
-                from: 0,
-            }));
+        if let Some(queue) = self.queues.get_mut(key) {
+            self.last_change += 1;
+            (queue.kind, queue.changed) = (kind_of(record), self.last_change);
+            queue.signal(key, &mut self.signals);
+        }
+    }
+
+    /// A flush or an expiry changes no record, but it ends the groups of a stream.
+    pub fn note_ended_keys(&mut self, host: &impl Host) {
+        if self.queues.is_empty() {
+            return;
+        }
+        let (new, time_ms) = (std::array::from_fn(|at| host.incarnation(at as u8)), host.time_ms());
+        let old = std::mem::replace(&mut self.incarnations, new);
+        if old == new && self.next_expiry_ms.is_none_or(|ms| ms >= time_ms) {
+            return;
+        }
+        let mut ended = Vec::from_iter(self.queues.iter_mut().filter_map(|(key, queue)| {
+            let has_expired = queue.deadline_ms.take_if(|ms| *ms < time_ms).is_some();
+            let at = usize::from(key.database);
+            (has_expired || old[at] != new[at]).then_some((key, queue))
+        }));
+        // The order of a hash table would make simulations unrepeatable.
+        ended.sort_unstable_by_key(|(key, _)| (key.database, &key.name));
+        self.last_change += 1;
+        for (key, queue) in ended {
+            queue.changed = self.last_change;
+            queue.signal(key, &mut self.signals);
+        }
+        let first_ms = self.queues.values().filter_map(|queue| queue.deadline_ms).min();
+        self.next_expiry_ms = first_ms.map(|ms| ms.max(time_ms + EXPIRY_PAUSE_MS));
+    }
+
+    fn note_deadlines(&mut self, keys: &[Awaited]) {
+        for Awaited { database, key, deadline_ms, .. } in keys {
+            let key = Key { database: *database, name: key.clone() };
+            if let Some((queue, ms)) = self.queues.get_mut(&key).zip(*deadline_ms) {
+                queue.deadline_ms = Some(ms);
+                self.next_expiry_ms = Some(self.next_expiry_ms.map_or(ms, |next| next.min(ms)));
+            }
         }
     }
 
@@ -100,10 +160,10 @@ impl Blocked {
     fn add(&mut self, waiter: Waiter) {
         self.last_turn += 1;
         self.bytes += waiter.bytes();
-        for (key, kind) in &waiter.keys {
+        for (key, interest) in &waiter.keys {
             // A copy keeps no request in memory.
             let key = Key { database: key.database, name: Bytes::copy_from_slice(&key.name) };
-            self.queues.entry(key).or_default().insert((*kind, self.last_turn));
+            self.queues.entry(key).or_default().turns.insert((interest.clone(), self.last_turn));
         }
         self.turns.insert(waiter.job.id, self.last_turn);
         self.waiters.insert(self.last_turn, waiter);
@@ -111,38 +171,57 @@ impl Blocked {
 
     pub fn remove(&mut self, id: RequestId) {
         let Some(turn) = self.turns.remove(&id) else { return };
-        let mut waiter = self.waiters.remove(&turn).expect("the turn is taken");
+        let waiter = self.waiters.remove(&turn).expect("the turn is taken");
         self.bytes -= waiter.bytes();
-        waiter.fall_asleep(&mut self.signals);
-        for (key, kind) in waiter.keys {
-            let queue = self.queues.get_mut(&key);
-            if queue.is_some_and(|queue| queue.remove(&(kind, turn)) && queue.is_empty()) {
+        for (key, interest) in waiter.keys {
+            let Some(queue) = self.queues.get_mut(&key) else { continue };
+            queue.turns.remove(&(interest, turn));
+            if queue.turns.is_empty() {
                 self.queues.remove(&key);
+            } else if waiter.is_awake {
+                queue.signal(&key, &mut self.signals);
             }
         }
     }
 
-    /// Returns the turn of a signal's next waiter, unless that is awake.
-    fn next(&self, Signal { key, kind, from }: &Signal) -> Option<u64> {
-        let (_, turn) = self.queues.get(key)?.range((*kind, *from)..(*kind, u64::MAX)).next()?;
-        Some(*turn).filter(|turn| !self.waiters[turn].is_awake)
+    /// Returns the next waiter that a signal has to run.
+    fn next(&mut self, Signal { key, after }: &Signal) -> Option<(Interest, u64)> {
+        let (queue, mut after) = (self.queues.get_mut(key)?, after.clone());
+        queue.is_signalled &= after.is_some();
+        loop {
+            let start = after.as_ref().map_or(Unbounded, Excluded);
+            let (interest, turn) = queue.turns.range((start, Unbounded)).next()?.clone();
+            let waiter = &self.waiters[&turn];
+            if interest.may_be_met_by(queue.kind)
+                && !waiter.is_awake
+                && waiter.checked < queue.changed
+            {
+                return Some((interest, turn));
+            }
+            after = Some(end_of_line(interest));
+        }
     }
 }
 
 impl Leader {
     /// Lets a request wait, or go on waiting, after a run that has found nothing.
-    pub(super) fn block(&mut self, job: &Job, keys: Vec<Awaited>, timeout: (Bytes, u64)) {
-        let Blocked { turns, waiters, signals, .. } = &mut self.blocked;
+    pub(super) fn block(&mut self, job: &Job, awaited: Vec<Awaited>, timeout: (Bytes, u64)) {
+        let (checked, Blocked { turns, waiters, .. }) =
+            (self.blocked.last_change, &mut self.blocked);
         if let Some(waiter) = turns.get(&job.id).and_then(|turn| waiters.get_mut(turn)) {
-            return waiter.fall_asleep(signals);
+            (waiter.is_awake, waiter.checked) = (false, checked);
+            return self.blocked.note_deadlines(&awaited);
         } else if self.blocked.bytes > BLOCKED_MAX_BYTES {
             return self.refuse(job.id, job.copy, Refusal::TooManyBlocked);
         }
-        let keys =
-            keys.into_iter().map(|one| (Key { database: one.database, name: one.key }, one.kind));
+        let keys = awaited
+            .iter()
+            .cloned()
+            .map(|one| (Key { database: one.database, name: one.key }, one.interest));
         let job = Job { stalls: 0, failure: None, ..job.clone() };
         let (id, copy) = (job.id, job.copy);
-        self.blocked.add(Waiter { job, keys: keys.collect(), timeout, is_awake: false });
+        self.blocked.add(Waiter { job, keys: keys.collect(), timeout, is_awake: false, checked });
+        self.blocked.note_deadlines(&awaited);
         self.confirm_blocked(id, copy);
     }
 
@@ -164,18 +243,18 @@ impl Leader {
         while !self.is_busy()
             && let Some(signal) = self.blocked.signals.pop_front()
         {
-            let cached = self.cache.peek(&signal.key);
-            let may_serve = cached.is_none_or(|one| kind_of(&one.record) == Some(signal.kind));
-            if let Some(turn) = self.blocked.next(&signal).filter(|_| may_serve)
-                && self.wake(turn, host)
-            {
-                self.blocked.signals.push_front(Signal { from: turn + 1, ..signal });
-            }
+            let Some((interest, turn)) = self.blocked.next(&signal) else { continue };
+            self.wake(turn, host);
+            let after = match self.blocked.waiters.contains_key(&turn) {
+                true => end_of_line(interest),
+                false => (interest, turn),
+            };
+            self.blocked.signals.push_front(Signal { after: Some(after), ..signal });
         }
     }
 
-    /// Runs a waiter again. Returns false if it has to wait for that.
-    fn wake(&mut self, turn: u64, host: &impl Host) -> bool {
+    /// Runs a waiter again, or queues it for that.
+    fn wake(&mut self, turn: u64, host: &impl Host) {
         let now_ms = host.now_ms();
         let job = Job {
             arrived_ms: now_ms,
@@ -185,16 +264,14 @@ impl Leader {
         let sender = self.senders.get_mut(job.id.0);
         let is_present = now_ms < sender.heard_ms + SILENT_MS && host.is_connected(sender.via);
         if job.id.0 != self.me && !is_present {
-            self.blocked.remove(job.id);
-            return true;
+            return self.blocked.remove(job.id);
         }
         let obstacle = match self.has_room(&job, host).then(|| self.run(&job, None, host)) {
-            Some(Ok(())) => return true,
+            Some(Ok(())) => return,
             other => other.and_then(Result::err),
         };
         self.blocked.waiters.entry(turn).and_modify(|waiter| waiter.is_awake = true);
         self.queue(job, obstacle, host);
-        false
     }
 
     pub(super) fn take_report(&mut self, node: NodeId, report: &Report, now_ms: u64) {

@@ -32,8 +32,13 @@ const NEED_BYTES: usize = 64;
 /// More changes than this are found through an index.
 const FEW_CHANGES: usize = 8;
 
-/// A new record, and what the journal keeps in its place.
-pub(super) type Recorded = (Change, Option<Bytes>);
+pub(super) struct Recorded {
+    pub change: Change,
+    /// What the journal keeps in its place.
+    pub splice: Option<Bytes>,
+    /// Whether no blocked request has to look at it.
+    pub is_quiet: bool,
+}
 
 struct Written {
     key: Key,
@@ -41,6 +46,7 @@ struct Written {
     entry: Option<Entry>,
     /// Leads from the cached record to this one.
     splice: Option<Splice>,
+    is_quiet: bool,
 }
 
 /// What a run has read.
@@ -217,6 +223,7 @@ impl<'a, H: Host> Draft<'a, H> {
             let (journaled_bytes, bytes) = old.sizes();
             self.journaled_bytes -= journaled_bytes;
             self.bytes -= bytes;
+            new.is_quiet &= old.is_quiet;
             new.splice = old.splice.take().zip(new.splice).map(|(mut all, later)| {
                 all.append(&later);
                 all
@@ -283,7 +290,7 @@ impl<'a, H: Host> Draft<'a, H> {
             ..SMALL_BYTES => 1,
             _ => DISK_COPIES * (self.bytes + backlog_bytes) as u64,
         };
-        let encode = |Written { key, entry, splice }| {
+        let encode = |Written { key, entry, splice, is_quiet }| {
             self.host.check_store(&key, if entry.is_some() { room_bytes } else { 0 })?;
             let record = Versioned {
                 incarnation: self.host.incarnation(key.cleared_with()),
@@ -297,7 +304,11 @@ impl<'a, H: Host> Draft<'a, H> {
                 let base = self.cache.peek(&key).and_then(|base| Versioned::rank(&base.record));
                 encode_splice(&record, base.expect("a spliced record was read").1, &splice)
             });
-            Ok((Change { key, record: record.encode_record() }, splice))
+            Ok(Recorded {
+                change: Change { key, record: record.encode_record() },
+                splice,
+                is_quiet,
+            })
         };
         self.changes.into_iter().map(encode).collect()
     }
@@ -314,13 +325,19 @@ impl<H: Host> Keyspace for Draft<'_, H> {
         };
         let is_expired = entry.deadline_ms.is_some_and(|deadline_ms| deadline_ms < self.time_ms);
         if is_expired && !is_planted(Bug::SilentExpiry) {
-            self.change(Written { key, entry: None, splice: None });
+            self.change(Written { key, entry: None, splice: None, is_quiet: false });
         }
         (!is_expired).then_some(entry)
     }
 
     fn put(&mut self, database: u8, key: &Bytes, entry: Option<Entry>, splice: Option<Splice>) {
-        self.change(Written { key: Key { database, name: key.clone() }, entry, splice });
+        let key = Key { database, name: key.clone() };
+        self.change(Written { key, entry, splice, is_quiet: false });
+    }
+
+    fn put_quietly(&mut self, database: u8, key: &Bytes, entry: Entry, splice: Option<Splice>) {
+        let key = Key { database, name: key.clone() };
+        self.change(Written { key, entry: Some(entry), splice, is_quiet: true });
     }
 
     /// Reclaim can erase all traces of a key that was set and deleted, but not within a generation.
@@ -382,7 +399,7 @@ impl<H: Host> Keyspace for Draft<'_, H> {
             PageChange::Put { page, splice } => (Some(Entry::string(page, None)), splice),
             PageChange::Delete => (None, None),
         };
-        self.change(Written { key: Key::page(name), entry, splice });
+        self.change(Written { key: Key::page(name), entry, splice, is_quiet: true });
     }
 
     fn read_ahead(&mut self) -> usize {

@@ -147,7 +147,7 @@ impl Leader {
                 let has_changes = !changes.is_empty();
                 changes.into_iter().for_each(|change| self.apply(change, host));
                 match awaited {
-                    // All that it can have changed is that expired keys are gone.
+                    // It can only have deleted expired keys or noted a consumer, which may be repeated.
                     Some(keys) if has_changes => self.block(job, keys, (reply, self.pins.open())),
                     Some(keys) => self.block(job, keys, (reply, seen)),
                     None => self.conclude(job, (reply, seen), has_changes, host),
@@ -158,9 +158,11 @@ impl Leader {
         Ok(())
     }
 
-    fn apply(&mut self, (change, splice): Recorded, host: &impl Host) {
-        if !change.key.is_page() {
+    fn apply(&mut self, Recorded { change, splice, is_quiet }: Recorded, host: &impl Host) {
+        if !is_quiet {
             self.blocked.note(&change);
+        }
+        if !change.key.is_page() {
             self.lookups.note(&change, self.pins.open(), host);
         }
         self.record(change, splice.as_deref());

@@ -247,6 +247,16 @@ fn leader_checks_each_call_of_a_script_and_clients_see_only_their_user() {
                 }
             }
         }
+        // Waiting for a stream needs no right to write, even beyond a review of the rights.
+        for (line, expected) in [
+            ("SELECT 1", "OK"),
+            ("XREAD BLOCK 2500 STREAMS x $", "Null"),
+            ("XREADGROUP GROUP g c STREAMS x >", "NOPERM"),
+            ("SELECT 0", "OK"),
+        ] {
+            let reply = format!("{:?}", send(&shop, &servers[0], line).await);
+            assert!(reply.contains(expected), "{line}: {reply}");
+        }
         for (client, count) in [(&shop, 3), (&admin, 6)] {
             let Reply::Bytes(list) = send(client, &servers[0], "CLIENT LIST").await else {
                 panic!()

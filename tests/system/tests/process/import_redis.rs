@@ -4,6 +4,8 @@
 //! `KVASIR_IMPORT_KEYS=1000000 tests/run slow import_redis::mixed` runs the largest test with a
 //! million keys.
 
+mod streams;
+
 use std::collections::BTreeSet;
 use std::net::TcpListener;
 use std::path::Path;
@@ -343,7 +345,7 @@ async fn fill_with_extremes(source: &RedisEndpoint) -> Vec<Bytes> {
     let others = [
         members("RPUSH list", MIB / 32 + 1),
         command("ZADD", &[b"zset", b"1", &vec![1; MIB - 23]]),
-        parse_command("XADD stream * a b"),
+        parse_command("PFADD sketch a"),
         command("SET", &[b"", b"no key"]),
         command("SET", &[&[b'k'; 4_097], b"v"]),
         command("SET", &[b"string", &vec![0; 16 * MIB + 1]]),
@@ -385,7 +387,7 @@ fn read_only_import_copies_supported_keys_and_lists_the_rest() {
             r#"kkkkkkkk "invalid_key""#,
             r#"list "too_large""#,
             r#"many "too_large""#,
-            r#"stream "unsupported_type""#,
+            r#"sketch "unsupported_type""#,
             r#"string "too_large""#,
             r#"zset "too_large""#,
         ];

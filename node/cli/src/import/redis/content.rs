@@ -4,15 +4,16 @@ use bytes::Bytes;
 use kvasir_core::redis::ELEMENT_OVERHEAD_BYTES;
 use kvasir_core::redis::Score;
 use kvasir_core::redis::json;
+use kvasir_core::redis::stream::WholeStream;
 use kvasir_core::version::RedisType;
 
-use super::resp::Reply;
+use super::resp::{Reply, ReplyLimits};
+use super::stream::parse_stream;
 use crate::import::line::ImportValue;
 
 /// Returns the type with this reply of `TYPE`, if it can be imported.
 pub(super) fn parse_type(name: &str) -> Option<RedisType> {
-    use RedisType::{Hash, List, Set, SortedSet, String};
-    [String, Hash, Set, SortedSet, List].into_iter().find(|kind| kind.name() == name)
+    RedisType::ALL.into_iter().find(|kind| kind.name() == name)
 }
 
 pub(super) fn length_command(kind: RedisType, key: &[u8]) -> Vec<&[u8]> {
@@ -22,6 +23,7 @@ pub(super) fn length_command(kind: RedisType, key: &[u8]) -> Vec<&[u8]> {
         RedisType::Set => b"SCARD",
         RedisType::SortedSet => b"ZCARD",
         RedisType::List => b"LLEN",
+        RedisType::Stream => b"XLEN",
     };
     vec![name, key]
 }
@@ -33,7 +35,14 @@ pub(super) fn read_command(kind: RedisType, key: &[u8]) -> Vec<&[u8]> {
         RedisType::Set => vec![b"SMEMBERS", key],
         RedisType::SortedSet => vec![b"ZRANGE", key, b"0", b"-1", b"WITHSCORES"],
         RedisType::List => vec![b"LRANGE", key, b"0", b"-1"],
+        RedisType::Stream => vec![b"XINFO", b"STREAM", key, b"FULL", b"COUNT", b"0"],
     }
+}
+
+/// Returns how much of the reply to [`read_command`] is needed for a key of up to this size.
+pub(super) fn read_limits(kind: RedisType, max_bytes: usize) -> ReplyLimits {
+    // That of a stream has IDs as text, and the names of its own fields.
+    ReplyLimits::uniform(if kind == RedisType::Stream { 1_024 + 3 * max_bytes } else { max_bytes })
 }
 
 pub(super) enum KeyContent {
@@ -87,11 +96,33 @@ pub(super) fn parse_content(kind: RedisType, reply: Reply, max_bytes: usize) -> 
         (_, Reply::TooLarge { bytes, .. }) => KeyContent::TooLarge(bytes),
         (RedisType::String, Reply::Nil) => KeyContent::Gone,
         (RedisType::String, Reply::Text(value)) => string(value.len() as u64, value),
+        (RedisType::Stream, Reply::Error(message)) if message == "ERR no such key" => {
+            KeyContent::Gone
+        }
+        (RedisType::Stream, reply @ Reply::Array(_)) => stream(&reply, max_bytes),
         (kind, Reply::Array(elements)) if kind != RedisType::String => {
             parse_collection(kind, elements, max_bytes)
         }
         (_, other) => KeyContent::Other(other),
     }
+}
+
+fn collection(json: Bytes) -> ImportValue {
+    ImportValue { content_type: Some(json::MEDIA_TYPE.to_owned()), ..ImportValue::plain(json) }
+}
+
+fn stream(reply: &Reply, max_bytes: usize) -> KeyContent {
+    let stream = match parse_stream(reply).map(WholeStream::validated) {
+        Some(Ok(stream)) => stream,
+        Some(Err(cause)) => return KeyContent::Other(Reply::Error(cause)),
+        None => return KeyContent::Other(Reply::Nil),
+    };
+    let bytes = stream.words().map(|word| word.len() as u64).sum();
+    if stream.counted_bytes() > max_bytes {
+        return KeyContent::TooLarge(bytes);
+    }
+    let value = collection(json::encode_stream(stream));
+    KeyContent::Value { bytes, value, fields: Vec::new(), has_geohashes: false }
 }
 
 fn parse_collection(kind: RedisType, elements: Vec<Reply>, max_bytes: usize) -> KeyContent {
@@ -130,11 +161,7 @@ fn parse_collection(kind: RedisType, elements: Vec<Reply>, max_bytes: usize) -> 
             json::encode_sorted_set(members.into_iter())
         }
         RedisType::List => json::encode_list(texts.iter()),
-        RedisType::Set | RedisType::String => json::encode_set(texts.iter()),
+        _ => json::encode_set(texts.iter()),
     };
-    let value = ImportValue {
-        content_type: Some(json::MEDIA_TYPE.to_owned()),
-        ..ImportValue::plain(value)
-    };
-    KeyContent::Value { bytes, value, fields, has_geohashes }
+    KeyContent::Value { bytes, value: collection(value), fields, has_geohashes }
 }

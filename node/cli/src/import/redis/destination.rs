@@ -1,5 +1,5 @@
-//! Checks the destination bucket of a Redis import: it must be in `redis` mode, and empty unless
-//! the user allows overwriting.
+//! Checks the destination bucket of a Redis import: it must be in the mode `redis` or `serial`, and
+//! empty unless the user allows overwriting.
 
 use hyper::Method;
 use kvasir_admin_api::{BucketResponse, routes};
@@ -32,12 +32,12 @@ pub enum ExpectedContents {
     Anything,
 }
 
-/// Checks the bucket, and declares it if it is an unused Redis database.
+/// Checks the bucket, and declares it if it is an unused Redis database. Returns its mode.
 pub async fn prepare(
     client: &Client,
     bucket: &str,
     expected: ExpectedContents,
-) -> Result<(), Failure> {
+) -> Result<Mode, Failure> {
     let target = routes::fill("/v1/buckets/{bucket}", &[bucket.as_bytes()]);
     let found: BucketResponse =
         parse_reply(client, &client.send(&ApiRequest::get(&target)).await?)?;
@@ -78,7 +78,7 @@ pub async fn prepare(
     if let Some(seconds) = found.settings.ttl {
         eprintln!("warning: keys without a TTL get that of bucket `{bucket}`, {seconds} s");
     }
-    Ok(())
+    Ok(if is_ready { found.settings.mode } else { Mode::Redis })
 }
 
 fn parse_reply<T: DeserializeOwned>(client: &Client, reply: &Reply) -> Result<T, Failure> {

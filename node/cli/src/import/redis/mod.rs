@@ -15,6 +15,7 @@ mod resp;
 mod scan;
 mod skipped;
 mod state;
+mod stream;
 mod summary;
 
 use std::os::unix::ffi::OsStringExt;
@@ -24,6 +25,7 @@ use clap::Args;
 use kvasir_client::{Tls, TlsConfigError, Wire};
 use kvasir_config::Size;
 use kvasir_core::limits::{COLLECTION_DEFAULT_MAX_BYTES, VALUE_HARD_MAX_BYTES};
+use kvasir_core::ring::Mode;
 
 use super::Import;
 use super::send::Sender;
@@ -53,7 +55,7 @@ pub struct RedisOptions {
     /// none in a dry run]
     #[arg(long, value_name = "FILE")]
     pub skipped: Option<PathBuf>,
-    /// Skip hashes, sets, sorted sets and lists above this size; give the cluster's
+    /// Skip hashes, sets, sorted sets, lists and streams above this size; give the cluster's
     /// redis.collection_max_bytes [default: 16MiB]
     #[arg(long, value_name = "SIZE", value_parser = collection_limit)]
     pub collection_max_bytes: Option<usize>,
@@ -157,15 +159,16 @@ pub async fn import(arguments: &Import) -> Result<Exit, Failure> {
     let total = inspect_source(&source, options.shard)?;
     let features = SourceFeatures::read(&mut source).await?;
     let state = RedisImportState::at_start(&source, bucket);
-    let mut copier = match &sender {
+    let (mut copier, mode) = match &sender {
         Some(sender) => prepare(arguments, sender, state, &source.address.file_stem()).await?,
         None => {
             let skipped_file = options.skipped.clone().map(|path| SkippedFile::open(path, 0));
-            Copier::new(state, None, skipped_file.transpose()?)
+            (Copier::new(state, None, skipped_file.transpose()?), Mode::Serial)
         }
     };
     let max_bytes = options.collection_max_bytes.unwrap_or(COLLECTION_DEFAULT_MAX_BYTES);
-    let scanner = Scanner::new(source, copier.state.cursor.clone(), options.dry_run, max_bytes);
+    let how = (options.dry_run, mode == Mode::Serial);
+    let scanner = Scanner::new(source, copier.state.cursor.clone(), how, max_bytes);
     let outcome =
         copier.run(scanner, total, (sender.as_ref(), arguments.concurrency as usize)).await;
     let skipped_file = copier.skipped_file.as_ref().filter(|skipped_file| skipped_file.length > 0);
@@ -216,13 +219,14 @@ fn inspect_source(source: &Connection, shard: bool) -> Result<u64, Failure> {
     Ok(total)
 }
 
-/// Determines where to start, and checks the bucket and the files before anything is stored.
+/// Determines where to start, and checks the bucket and the files before anything is stored. Also
+/// returns the bucket's mode.
 async fn prepare(
     arguments: &Import,
     sender: &Sender,
     mut start: RedisImportState,
     stem: &str,
-) -> Result<Copier, Failure> {
+) -> Result<(Copier, Mode), Failure> {
     let path = arguments.state.clone().unwrap_or_else(|| format!("{stem}.kvasir-import").into());
     let cluster = cluster_state(&sender.client).await?;
     ImportStart { cluster: start.cluster, epoch: start.epoch } = ImportStart::at(&cluster);
@@ -237,7 +241,7 @@ async fn prepare(
         Some(state) if state.totals.copied() > 0 => ExpectedContents::Keys,
         _ => ExpectedContents::Anything,
     };
-    destination::prepare(&sender.client, &start.bucket, expected).await?;
+    let mode = destination::prepare(&sender.client, &start.bucket, expected).await?;
     if let Some(RedisImportState { totals, .. }) = &earlier {
         let keys = output::grouped(totals.copied() + totals.skipped());
         eprintln!("resuming the previous import after {keys} keys");
@@ -249,7 +253,7 @@ async fn prepare(
     // Save the state before the first write. Otherwise a rerun would start afresh, and reject the
     // bucket for holding this import's own keys.
     state_file::save(&path, &state)?;
-    Ok(Copier::new(state, Some(path), Some(list)))
+    Ok((Copier::new(state, Some(path), Some(list)), mode))
 }
 
 #[cfg(test)]

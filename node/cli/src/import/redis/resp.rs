@@ -9,8 +9,8 @@ use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt};
 const LINE_MAX_BYTES: u64 = 64 * 1024;
 /// Bytes kept from the start of an oversized string.
 const HEAD_BYTES: u64 = 128;
-/// Maximum array nesting. The reply to `SCAN` is the deepest.
-const DEPTH_MAX: usize = 2;
+/// Maximum array nesting. The reply to `XINFO STREAM` is the deepest.
+const DEPTH_MAX: usize = 7;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
@@ -25,6 +25,14 @@ pub enum Reply {
         head: Bytes,
         bytes: u64,
     },
+}
+
+impl Reply {
+    /// Returns a non-negative integer: a count, a size or a time.
+    pub fn number(&self) -> Option<u64> {
+        let Self::Integer(number) = self else { return None };
+        u64::try_from(*number).ok()
+    }
 }
 
 /// How much of a reply is kept.
@@ -184,7 +192,7 @@ mod tests {
         for cut in [&b"+O"[..], b"$5\r\nab", b"*2\r\n:1\r\n", b"$9999999999999\r\nab"] {
             assert_eq!(kind(cut), ErrorKind::UnexpectedEof);
         }
-        for other in [&b"HTTP/1.1 400\r\n"[..], b"$1\r\nabc", b"*1\r\n*1\r\n*1\r\n", b"+a\n"] {
+        for other in [&b"HTTP/1.1 400\r\n"[..], b"$1\r\nabc", &b"*1\r\n".repeat(8), b"+a\n"] {
             assert_eq!(kind(other), ErrorKind::InvalidData);
         }
     }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::connection::{Connection, SMALL_REPLY_LIMITS, error_code};
 use super::content::{
     KeyContent, head_command, length_command, parse_content, parse_string_head, parse_type,
-    read_command,
+    read_command, read_limits,
 };
 use super::resp::{Pipeline, Reply, ReplyLimits};
 use super::skipped::{SkipReason, SkippedKey};
@@ -72,6 +72,8 @@ pub struct Scanner {
     connection: Connection,
     cursor: String,
     dry_run: bool,
+    /// Whether the destination can hold streams.
+    takes_streams: bool,
     collection_max_bytes: usize,
     /// The previous page's keys, which `SCAN` may repeat if the source's hash table shrinks.
     last_page: HashSet<Bytes>,
@@ -87,13 +89,14 @@ impl Scanner {
     pub fn new(
         connection: Connection,
         cursor: String,
-        dry_run: bool,
+        (dry_run, takes_streams): (bool, bool),
         collection_max_bytes: usize,
     ) -> Self {
         Self {
             connection,
             cursor,
             dry_run,
+            takes_streams,
             collection_max_bytes,
             last_page: HashSet::new(),
             unread: VecDeque::new(),
@@ -216,14 +219,19 @@ impl Scanner {
         let replies = self.connection.execute(&pipeline).await?;
         let (mut pipeline, mut collections) = (Pipeline::default(), Vec::new());
         for ((key, name), reply) in typed.into_iter().zip(replies) {
-            match (parse_type(&name), number(&reply)) {
+            match (parse_type(&name), reply.number()) {
                 (None, bytes) => {
-                    let detail = "Kvasir has strings, hashes, sets, sorted sets and lists";
+                    let detail = "Kvasir has strings, hashes, sets, sorted sets, lists and streams";
                     self.skip(&key, &name, bytes, SkipReason::UnsupportedType, detail);
                 }
                 (Some(_), None) => self.handle_unreadable(key, &name, &reply),
                 (Some(_), _) if key.is_empty() => {
                     self.skip(&key, &name, None, SkipReason::InvalidKey, "the key is empty");
+                }
+                (Some(RedisType::Stream), _) if !self.takes_streams => {
+                    let detail =
+                        "the mode redis has no streams; import into a database of mode serial";
+                    self.skip(&key, &name, None, SkipReason::UnsupportedType, detail);
                 }
                 (Some(kind @ RedisType::String), Some(bytes)) => {
                     match bytes <= self.max_bytes(kind) as u64 {
@@ -248,14 +256,14 @@ impl Scanner {
         let replies = self.connection.execute(&pipeline).await?;
         for ((key, kind, may_fit), reply) in collections.into_iter().zip(replies) {
             // Assume the largest size if the provider has disabled `MEMORY`.
-            let bytes = number(&reply).unwrap_or(self.collection_max_bytes as u64);
+            let bytes = reply.number().unwrap_or(self.collection_max_bytes as u64);
             match may_fit
                 && bytes
                     <= MEMORY_FACTOR
                         * self.collection_max_bytes.max(COLLECTION_DEFAULT_MAX_BYTES) as u64
             {
                 true => self.unread.push_back(MeasuredKey { key, kind, bytes }),
-                false => self.skip_too_large(&key, kind, number(&reply)),
+                false => self.skip_too_large(&key, kind, reply.number()),
             }
         }
         Ok(())
@@ -271,8 +279,7 @@ impl Scanner {
                 pipeline.push(&length_command(*kind, key), SMALL_REPLY_LIMITS);
                 pipeline.push(&head_command(key), SMALL_REPLY_LIMITS);
             } else {
-                pipeline
-                    .push(&read_command(*kind, key), ReplyLimits::uniform(self.max_bytes(*kind)));
+                pipeline.push(&read_command(*kind, key), read_limits(*kind, self.max_bytes(*kind)));
             }
             // Send `PTTL` after the read, so that a key that expires in between counts as gone.
             pipeline.push(&[b"PTTL", key], SMALL_REPLY_LIMITS);
@@ -327,7 +334,7 @@ impl Scanner {
                     self.has_field_ttls = false;
                     self.items.push(ScanItem::Copy(entry));
                 }
-                Reply::Array(ttls) if ttls.iter().any(|ttl| number(ttl).is_some()) => {
+                Reply::Array(ttls) if ttls.iter().any(|ttl| ttl.number().is_some()) => {
                     let detail = "Kvasir has a TTL for each key, not for each field";
                     self.skip(&entry.key, "hash", Some(entry.bytes), SkipReason::FieldTtl, detail);
                 }
@@ -343,10 +350,4 @@ impl Scanner {
         }
         Ok(())
     }
-}
-
-/// Returns a non-negative integer reply: a count, a size or a TTL.
-fn number(reply: &Reply) -> Option<u64> {
-    let Reply::Integer(number) = reply else { return None };
-    u64::try_from(*number).ok()
 }

@@ -71,6 +71,9 @@ impl Summary<'_> {
     fn group_row(&self, group: &KeyGroup) -> Vec<String> {
         let result = match (group.reason.map(SkipReason::text), self.dry_run) {
             (None, false) => "imported".to_owned(),
+            (None, true) if group.kind == "stream" => {
+                "can be imported into the mode serial".to_owned()
+            }
             (None, true) => "can be imported".to_owned(),
             (Some(reason), _) => format!("skipped: {reason}"),
         };

@@ -61,7 +61,7 @@ async fn scan(login: &str, script: &[(&str, &str)]) -> Result<Vec<String>, Failu
         let address = RedisAddress::parse(&url, None)?;
         let source = Connection::open(address, Wire(None), Duration::from_secs(50)).await?;
         let (mut scanner, mut lines) =
-            (Scanner::new(source, "0".into(), false, 1 << 20), Vec::new());
+            (Scanner::new(source, "0".into(), (false, true), 1 << 20), Vec::new());
         loop {
             let chunk = scanner.next().await?;
             lines.extend(chunk.items.into_iter().map(|item| match item {

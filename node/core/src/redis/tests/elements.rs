@@ -263,7 +263,9 @@ fn collections_round_trip_through_json() {
         assert_eq!(group.sibling.payload.content_type(), Some(json::MEDIA_TYPE));
         let value = group.sibling.payload.value().unwrap();
         assert_eq!(value, expected);
-        let entries = json::decode(value, Some(T + 9)).unwrap();
+        let Ok(json::Decoded::Elements(entries)) = json::decode(value, Some(T + 9)) else {
+            panic!()
+        };
         let siblings =
             entries.into_iter().map(|entry| entry.into_sibling(Timestamp::from_millis(T)));
         let again =

@@ -5,7 +5,9 @@
 
 use bytes::Bytes;
 use kvasir_commands::{Outcome, Reply, RequestBuilder, WholeKey, find};
-use kvasir_core::redis::{ELEMENT_OVERHEAD_BYTES, Score, json};
+use kvasir_core::redis::json::{self, Decoded};
+use kvasir_core::redis::stream::WholeStream;
+use kvasir_core::redis::{ELEMENT_OVERHEAD_BYTES, PendingEntry, Score};
 use kvasir_core::ring::DATABASES;
 use kvasir_core::version::{Context, Payload, RedisType, Sibling, SiblingSet, Ttl, Versioned};
 use kvasir_shard::{Failure, Refusal};
@@ -41,7 +43,7 @@ fn bad_value(reason: impl ToString) -> RequestError {
 }
 
 /// Returns a record with its value, where that of a collection is JSON.
-fn render(record: Versioned, elements: Vec<Bytes>) -> SiblingSet {
+fn render(record: Versioned, elements: Vec<Bytes>, stream: Option<WholeStream>) -> SiblingSet {
     let pairs = || elements.as_chunks().0.iter();
     let value = match record.kind {
         RedisType::String => elements.first().cloned().unwrap_or_default(),
@@ -55,6 +57,7 @@ fn render(record: Versioned, elements: Vec<Bytes>) -> SiblingSet {
             pairs().filter_map(|[name, score]| Some((Score::decode(score)?, name))),
         ),
         RedisType::List => json::encode_list(elements.iter()),
+        RedisType::Stream => json::encode_stream(stream.unwrap_or_default()),
     };
     with_value(record, value)
 }
@@ -71,9 +74,9 @@ fn with_value(record: Versioned, value: Bytes) -> SiblingSet {
 }
 
 /// Returns the command that adds a collection's elements to an absent key, and its arguments.
-fn parse_collection(value: &[u8]) -> Result<(&'static str, Vec<Bytes>), RequestError> {
+fn adding_command(entries: Vec<PendingEntry>) -> (&'static str, Vec<Bytes>) {
     let (mut command, mut args) = ("", Vec::new());
-    for entry in json::decode(value, None).map_err(bad_value)? {
+    for entry in entries {
         let (adds, words) = match entry.payload {
             Payload::Field { name, value } => ("hset", vec![name, value]),
             Payload::Member(name) => ("sadd", vec![name]),
@@ -87,7 +90,7 @@ fn parse_collection(value: &[u8]) -> Result<(&'static str, Vec<Bytes>), RequestE
         command = adds;
         args.extend(words);
     }
-    Ok((command, args))
+    (command, args)
 }
 
 impl<'a> Call<'a> {
@@ -192,11 +195,14 @@ impl<'a> Call<'a> {
         found: WholeKey,
         max_bytes: usize,
     ) -> Result<GetOutcome, RequestError> {
-        let (WholeKey { record, elements, .. }, mut memory) = (found, HeldMemory::default());
+        let (WholeKey { record, elements, stream, .. }, mut memory) =
+            (found, HeldMemory::default());
         let Some(record) = record else { return Ok(self.outcome(SiblingSet::new(), memory)) };
         let is_paired = matches!(record.kind, RedisType::Hash | RedisType::SortedSet);
         let overhead = ELEMENT_OVERHEAD_BYTES * (elements.len() >> usize::from(is_paired));
-        let bytes = overhead + elements.iter().map(Bytes::len).sum::<usize>();
+        let bytes = overhead
+            + elements.iter().map(Bytes::len).sum::<usize>()
+            + stream.as_ref().map_or(0, WholeStream::counted_bytes);
         if record.kind != RedisType::String && bytes > max_bytes {
             let line = format!(
                 "ERR it exceeds {max_bytes} bytes (redis.collection_max_bytes), so only the Redis \
@@ -205,7 +211,8 @@ impl<'a> Call<'a> {
             return Err(self.key_error(line.as_bytes()));
         }
         self.worker.serial.memory.reads.wait_for(&mut memory, bytes, self.deadline).await?;
-        let set = run_pass(self.worker.replica.store(), bytes, move || render(record, elements));
+        let set =
+            run_pass(self.worker.replica.store(), bytes, move || render(record, elements, stream));
         Ok(self.outcome(set.await?, memory))
     }
 
@@ -243,15 +250,21 @@ impl<'a> Call<'a> {
 
     /// Returns the commands that replace the key. None of them can fail by itself.
     fn replacement(&self, put: &PutRequest) -> Result<RequestBuilder, RequestError> {
-        let (name, args) = match put.content_type.as_deref() {
-            Some(json::MEDIA_TYPE) => parse_collection(&put.value)?,
-            _ => ("set", vec![put.value.clone()]),
+        let is_collection = put.content_type.as_deref() == Some(json::MEDIA_TYPE);
+        let decoded = is_collection.then(|| json::decode(&put.value, None));
+        let ((name, args), stream) = match decoded.transpose().map_err(bad_value)? {
+            Some(Decoded::Elements(entries)) => (adding_command(entries), None),
+            Some(Decoded::Stream(stream)) => (Default::default(), Some(stream)),
+            None => (("set", vec![put.value.clone()]), None),
         };
         let (max_bytes, mut request) = (self.worker.value_max_bytes, RequestBuilder::new(false));
-        if args.iter().any(|arg| arg.len() > max_bytes) {
+        let is_too_long = |word: &Bytes| word.len() > max_bytes;
+        if args.iter().chain(stream.iter().flat_map(WholeStream::words)).any(is_too_long) {
             return Err(bad_value(format!(
                 "a value exceeds {max_bytes} bytes (redis.value_max_bytes)"
             )));
+        } else if let Some(stream) = &stream {
+            request.put_stream(self.database, &self.key, stream);
         } else if name != "set" {
             self.add(&mut request, "del", Vec::new());
         }

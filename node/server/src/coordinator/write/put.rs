@@ -40,13 +40,18 @@ pub(crate) fn writes(
                 false => ("is not declared", &*bucket),
             };
         return Err(bad_value(format!(
-            "a hash, set, sorted set or list requires a bucket in `redis` mode, and `{bucket}` \
-             {state}. try: kvasir bucket set {target} --mode redis"
+            "a Redis collection requires a bucket in `redis` mode, and `{bucket}` {state}. try: \
+             kvasir bucket set {target} --mode redis; for streams, give one of redis-0 to redis-15 \
+             --mode serial"
         )));
     }
     let expires_ms =
         ttl.map(|ttl| ttl.expires_ms(Timestamp::from_millis(worker.replica.key_now_ms())));
-    let entries = json::decode(&bytes, expires_ms).map_err(|error| bad_value(error.to_string()))?;
+    let decoded = json::decode(&bytes, expires_ms).map_err(|error| bad_value(error.to_string()))?;
+    let json::Decoded::Elements(entries) = decoded else {
+        let reason = "the mode redis has no streams. try: a database of mode serial";
+        return Err(bad_value(reason.to_owned()));
+    };
     Ok(WriteContent::Change {
         entries,
         counts: Vec::new(),

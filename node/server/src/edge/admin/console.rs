@@ -47,6 +47,7 @@ pub(super) const FILES: &[(&str, &str)] = embed![
     "ring-drawing.js",
     "ring.js",
     "session.js",
+    "stream.js",
     "style.css",
     "top.js",
     "value.js",

@@ -85,7 +85,20 @@ impl ValueLimit {
             return Ok(());
         }
         // Leave it to the coordinator to reject a value that does not parse.
-        let Ok(leaves) = json::decode(value, None) else { return Ok(()) };
+        let leaves = match json::decode(value, None) {
+            Ok(json::Decoded::Elements(leaves)) => leaves,
+            Ok(json::Decoded::Stream(stream))
+                if stream.counted_bytes() > self.collection_max_bytes =>
+            {
+                return Err(collection_too_large());
+            }
+            Ok(json::Decoded::Stream(stream))
+                if stream.words().any(|one| one.len() > self.max_bytes) =>
+            {
+                return Err(too_large("an element", self.max_bytes));
+            }
+            _ => return Ok(()),
+        };
         let elements = || leaves.iter().map(|leaf| &leaf.payload);
         if elements().map(element_bytes).sum::<usize>() > self.collection_max_bytes {
             return Err(collection_too_large());

@@ -22,7 +22,7 @@ use super::reply_buffer::ReplyBuffer;
 use super::run::RedisPort;
 use super::session::Session;
 use super::stats::PipelineStats;
-use super::table::is_blocking;
+use super::table::may_block;
 use crate::diagnosis::waits;
 use crate::edge::budget::BudgetReservation;
 use crate::edge::connection_migration::IdleConnection;
@@ -563,9 +563,9 @@ fn next_commands(reader: &mut CommandReader, input: &mut BytesMut) -> CommandGro
         match reader.next_command(input) {
             Ok(Some(command)) => {
                 args += command.len();
-                let may_block = command.first().is_some_and(|name| is_blocking(name));
+                let ends_group = may_block(&command);
                 commands.push(command);
-                if may_block {
+                if ends_group {
                     break;
                 }
             }

@@ -165,7 +165,7 @@ fn statistics(stats: &RedisStats) -> String {
 fn describe(command: &Command) -> RedisReply {
     let ((first, last, step), movable) = match command.keys {
         KeyPositions::Fixed(first, last, step) => ((first, last, step), ""),
-        KeyPositions::Counted(_) => ((0, 0, 0), "movablekeys"),
+        KeyPositions::Counted(_) | KeyPositions::Streams => ((0, 0, 0), "movablekeys"),
         KeyPositions::Stored => ((1, 1, 1), "movablekeys"),
     };
     let speed = if is_blocking(command.name.as_bytes()) { "blocking" } else { "fast" };

@@ -4,6 +4,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use foldhash::HashMap;
+use kvasir_commands::stream_key_positions;
 
 use super::codec::RedisReply;
 use super::command::{CommandPlan, integer};
@@ -36,6 +37,8 @@ pub enum KeyPositions {
     Counted(usize),
     /// A destination, and then counted keys.
     Stored,
+    /// The first half of what follows `STREAMS`.
+    Streams,
 }
 
 pub struct Command {
@@ -62,6 +65,7 @@ impl Command {
                 let sources = Self { keys: DECLARED, ..*self }.keys_of(args);
                 return args.get(1).into_iter().chain(sources).collect();
             }
+            KeyPositions::Streams => return args[stream_key_positions(args)].iter().collect(),
             KeyPositions::Counted(at) => {
                 let count = args.get(at).and_then(|count| integer(count).ok()).unwrap_or(0);
                 (at as i64 + 1, at as i64 + count.clamp(0, args.len() as i64), 1)
@@ -93,6 +97,7 @@ const SECOND: KeyPositions = KeyPositions::Fixed(2, 2, 1);
 const COUNTED: KeyPositions = KeyPositions::Counted(1);
 const DECLARED: KeyPositions = KeyPositions::Counted(2);
 const STORED: KeyPositions = KeyPositions::Stored;
+const STREAMS: KeyPositions = KeyPositions::Streams;
 
 commands! {
     "acl" -2 "" NONE Run::Session;
@@ -248,6 +253,21 @@ commands! {
     "unwatch" 1 "" NONE Run::Session;
     "wait" 3 "" NONE Run::Session;
     "watch" -2 "" ALL Run::Session;
+    "xack" -4 "write" ONE Run::Serial;
+    "xadd" -5 "write" ONE Run::Serial;
+    "xautoclaim" -6 "write" ONE Run::Serial;
+    "xclaim" -6 "write" ONE Run::Serial;
+    "xdel" -3 "write" ONE Run::Serial;
+    "xgroup" -2 "write" SECOND Run::Serial;
+    "xinfo" -2 "readonly" SECOND Run::Serial;
+    "xlen" 2 "readonly" ONE Run::Serial;
+    "xpending" -3 "readonly" ONE Run::Serial;
+    "xrange" -4 "readonly" ONE Run::Serial;
+    "xread" -4 "readonly" STREAMS Run::Serial;
+    "xreadgroup" -7 "write" STREAMS Run::Serial;
+    "xrevrange" -4 "readonly" ONE Run::Serial;
+    "xsetid" -3 "write" ONE Run::Serial;
+    "xtrim" -4 "write" ONE Run::Serial;
     "zadd" -4 "write" ONE Run::Keys(sorted_set::zadd);
     "zcard" 2 "readonly" ONE Run::Keys(sorted_set::zcard);
     "zcount" 4 "readonly" ONE Run::Keys(sorted_set::zcount);
@@ -300,8 +320,15 @@ pub fn find(name: &[u8]) -> Option<&'static Command> {
 
 /// Whether a command of this name may wait for an item.
 pub(super) fn is_blocking(name: &[u8]) -> bool {
-    matches!(name, [b'b' | b'B', second, ..] if !matches!(second, b'i' | b'I'))
+    let is_read = name.get(..5).is_some_and(|start| start.eq_ignore_ascii_case(b"xread"));
+    (is_read || matches!(name, [b'b' | b'B', second, ..] if !matches!(second, b'i' | b'I')))
         && find(name).is_some_and(|command| matches!(command.run, Run::Pop(_) | Run::Serial))
+}
+
+/// Like [`is_blocking`], for one call. A stream is mostly read without `BLOCK`.
+pub(super) fn may_block(args: &[Bytes]) -> bool {
+    let has_option = || args.iter().any(|arg| arg.eq_ignore_ascii_case(b"block"));
+    args.first().is_some_and(|name| is_blocking(name) && (name[0] | 0x20 == b'b' || has_option()))
 }
 
 #[cfg(test)]
@@ -333,7 +360,7 @@ mod tests {
             assert_eq!(found, keys, "{line}");
         }
         assert!(find(b"\0get").is_none() && find(b"\x03get").is_none() && find(b"").is_none());
-        assert!(find(b"xadd").is_none() && find(&[b'a'; 40]).is_none());
+        assert!(find(b"pfadd").is_none() && find(&[b'a'; 40]).is_none());
         assert!(
             !find(b"get").unwrap().accepts_arg_count(3)
                 && !find(b"del").unwrap().accepts_arg_count(1)
@@ -374,6 +401,7 @@ mod tests {
             "bzmpop 0 2 a b min",
             "eval s 2 a b c",
             "mset a 1 b 2",
+            "xreadgroup group streams c count 1 streams a b > >",
             "zunionstore a 1 b weights 1",
         ] {
             let args = words(line);

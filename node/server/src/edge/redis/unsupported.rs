@@ -25,8 +25,9 @@ const GROUPS: &[(&str, &str)] = &[
     ),
     (
         "xadd xread xreadgroup xrange xrevrange xlen xdel xack xgroup xtrim xclaim xautoclaim xpending xinfo xsetid",
-        "Kvasir has no streams. try: a message queue, or a list with LPUSH and LTRIM",
+        "the mode redis has no streams. try: a database of mode serial",
     ),
+    ("xackdel xdelex", "it is newer than Redis 7.2. try: XACK and XDEL in a transaction"),
     (
         "geoadd geodist geohash geopos georadius georadius_ro georadiusbymember georadiusbymember_ro geosearch \
          geosearchstore",

@@ -123,6 +123,7 @@ impl KeyState {
                 )
             }
             Some(RedisType::List) => Content::List(key.items().cloned().collect()),
+            Some(RedisType::Stream) => unreachable!("the mode redis has no streams"),
         };
         Self { content, expires_ms: key.expires_ms() }
     }

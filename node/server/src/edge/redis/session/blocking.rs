@@ -71,6 +71,10 @@ impl Drop for BlockedGauge {
 }
 
 impl Blocked {
+    fn may_write(&self) -> bool {
+        !matches!(&self.wait, Wait::Leader(wait) if !wait.may_write())
+    }
+
     /// Returns whether [`Session::unblock`] is due.
     pub fn poll(&mut self, client: &Client, cx: &mut Context<'_>) -> bool {
         let is_over = self.timer.take_if(|timer| timer.as_mut().poll(cx).is_ready()).is_some();
@@ -204,9 +208,10 @@ impl Session {
     /// Ends the wait if the node stops, or if the client has lost its rights.
     pub fn review_wait(&mut self, port: &RedisPort, is_drained: bool) {
         let (access, auth, database) = (&port.access, &self.client_auth, self.database);
-        let is_allowed = access.is_open()
-            || (auth.may_read(access, database) && auth.may_write(access, database));
-        if let Some(blocked) = self.blocked.as_mut().filter(|_| is_drained || !is_allowed) {
+        let Some(blocked) = &mut self.blocked else { return };
+        let may_write = || !blocked.may_write() || auth.may_write(access, database);
+        let is_allowed = access.is_open() || (auth.may_read(access, database) && may_write());
+        if is_drained || !is_allowed {
             blocked.end(Ending::Closing);
         }
     }
@@ -219,7 +224,8 @@ impl Session {
         drop(details);
         self.retries.allow_for(blocked.started.elapsed());
         // The client may have lost its rights while it waited. Its items then go back.
-        let access = (self.database, Rights::READ | Rights::WRITE);
+        let writing = if blocked.may_write() { Rights::WRITE } else { Rights::NONE };
+        let access = (self.database, Rights::READ | writing);
         let authorized = match port.access.is_open() {
             true => Ok(()),
             false => self.client_auth.authorize(&port.access, blocked.name, access),

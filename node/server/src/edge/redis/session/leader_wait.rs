@@ -1,7 +1,9 @@
 //! A blocking command in a database of mode `serial`, which waits at the leader.
 //!
-//! If its client has left, the request is withdrawn. What it has popped by then goes back.
+//! If its client has left, the request is withdrawn. What it has popped by then goes back. A
+//! moved element or a stream's entry stays in the database, whoever learns of it.
 
+use std::borrow::Cow;
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -9,8 +11,8 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
-use kvasir_commands::{Command, Outcome, Reply, RequestBuilder};
-use kvasir_shard::Failure;
+use kvasir_commands::{Command, Outcome, Reply, RequestBuilder, with_pinned_ids};
+use kvasir_shard::{Failure, Refusal};
 use tokio::time::{Instant, sleep};
 
 use super::super::codec::RedisReply;
@@ -47,17 +49,12 @@ impl Pop {
         Poll::Ready(())
     }
 
-    /// A move leaves its element in the database, whoever learns of it.
-    fn is_move(&self) -> bool {
-        matches!(self.call.1.name, "blmove" | "brpoplpush")
-    }
-
     /// Returns the request that undoes it, which may be empty. Returns `None` if that is not known.
     fn undo(&mut self) -> Option<RequestBuilder> {
         let ((database, command, args), mut request) = (&self.call, RequestBuilder::new(false));
         let outcome = match self.result.take()? {
             Err(Failure::Refused(_)) => return Some(request),
-            _ if self.is_move() => return Some(request),
+            _ if !command.is_pop() => return Some(request),
             result => Outcome::decode(result.ok()?).ok()?,
         };
         if let Outcome::Replies(mut replies) = outcome
@@ -101,6 +98,10 @@ impl LeaderWait {
         self.0.iter_mut().for_each(|pop| pop.request.withdraw());
     }
 
+    pub fn may_write(&self) -> bool {
+        self.0.as_ref().is_none_or(|pop| pop.call.1.may_write())
+    }
+
     fn into_result(mut self) -> Result<Bytes, Failure> {
         self.0.take().and_then(|pop| pop.result).unwrap_or(Err(Failure::Unknown))
     }
@@ -138,13 +139,33 @@ impl Session {
         }
     }
 
+    /// Replaces each `$` of an `XREAD` with the stream's last ID.
+    async fn pin_ids<'a>(
+        &mut self,
+        port: &RedisPort,
+        command: &Command,
+        args: &'a [Bytes],
+    ) -> Result<Cow<'a, [Bytes]>, RedisReply> {
+        let mut request = RequestBuilder::new(false);
+        request.pin_ids(self.database, command, args);
+        if request.is_empty() {
+            return Ok(args.into());
+        }
+        let replies = Box::pin(self.request(port, request, 1 << self.database)).await?;
+        match to_reply(replies.and_then(|mut replies| replies.next())) {
+            RedisReply::Encoded(reply) => Ok(with_pinned_ids(args, reply).into()),
+            error => Err(error),
+        }
+    }
+
     async fn begin_wait(
         &mut self,
         port: &RedisPort,
         SerialCall { command, args, .. }: &SerialCall<'_>,
         timeout: Duration,
     ) -> Result<(), RedisReply> {
-        let since = self.admit(port, true, 1 << self.database).await?;
+        let args = &self.pin_ids(port, command, args).await?;
+        let since = self.admit(port, command.may_write(), 1 << self.database).await?;
         port.gate.check_response_budget()?;
         let bytes = 2 * args.iter().map(|arg| size_of::<Bytes>() + arg.len()).sum::<usize>();
         let reserved =
@@ -166,9 +187,13 @@ impl Session {
 
     /// Returns the reply to a wait that has ended, or `None` if it has found nothing.
     pub(super) fn end_wait(&mut self, port: &RedisPort, wait: LeaderWait) -> Option<RedisReply> {
-        let (is_move, result) = (wait.0.as_ref().is_some_and(Pop::is_move), wait.into_result());
-        if !is_move && matches!(result, Err(Failure::Unknown | Failure::ReplyLost)) {
-            port.stats.pops_lost.fetch_add(1, Relaxed);
+        let is_pop = wait.0.as_ref().is_some_and(|pop| pop.call.1.is_pop());
+        let (may_write, mut result) = (wait.may_write(), wait.into_result());
+        if matches!(result, Err(Failure::Unknown | Failure::ReplyLost)) {
+            port.stats.pops_lost.fetch_add(is_pop.into(), Relaxed);
+            if !may_write {
+                result = Err(Failure::Refused(Refusal::NoLeader));
+            }
         }
         match self.decode(port, result).map(|replies| to_reply(replies?.next()).into()) {
             Ok(Some(RedisReply::Encoded(null))) if null == "*-1\r\n" || null == "_\r\n" => None,

@@ -159,6 +159,9 @@ impl Session {
         if matches!(known.run, Run::Script) {
             return Ok(is_serial(selected).then_some(ParsedCommand::Script(known.name)));
         }
+        if let Some(text) = command.subcommand_error(args).filter(|_| is_serial(selected)) {
+            return Err(error(text));
+        }
         for (database, rights) in command.rights(selected, args) {
             if is_mixed(database) {
                 return Err(mixed_modes());
@@ -222,7 +225,7 @@ impl Session {
     }
 
     /// Sends a request that uses these databases, as a set of bits.
-    async fn request(
+    pub(super) async fn request(
         &mut self,
         port: &RedisPort,
         mut request: RequestBuilder,
