@@ -2,7 +2,7 @@
 
 Each library has a producer and a worker program, which follow the variables that `Jobs` sets. A job appends its number to a
 log. If the number ends in 5 the job is delayed, and if it is a multiple of 20 the job fails and is retried once. With asynq,
-a job with a negative number kills the first worker that takes it.
+BullMQ and RQ, a job with a negative number kills the first worker that takes it.
 """
 
 import argparse
@@ -24,14 +24,19 @@ from run import HERE, MODES, STRANDED, TIMEOUT, metrics, process_group, request,
 REFUSAL = re.compile(r"CROSSSLOT|may use only one key|is not supported|unknown command")
 # How many jobs `--rates` runs: enough for several seconds.
 RATES = {
-    **dict.fromkeys(["asynq", "sidekiq", "huey"], 10_000),
+    **dict.fromkeys(["asynq", "bullmq", "sidekiq", "huey"], 10_000),
     **dict.fromkeys(["bull", "dramatiq", "laravel", "node-resque"], 5000),
-    **dict.fromkeys(["arq", "celery"], 2000),
+    **dict.fromkeys(["arq", "celery", "rq"], 2000),
 }
+# These get back the jobs of a killed worker.
+ACKNOWLEDGING = ["asynq", "bullmq", "rq"]
+FAULTS = [*ACKNOWLEDGING, "sidekiq", "huey"]
+# Fewer jobs would be done before the last fault.
+FEWEST_JOBS = 2000
 
 
 def programs(tools, library):
-    """Returns the commands of the producer, and of five workers."""
+    """Returns the commands of the producer, and of five workers. That of RQ starts only one."""
     if library == "sidekiq":
         job = HERE / "ruby/job.rb"
         return ["ruby", job], ["sidekiq", "--require", job, "-c", "5", "-q", "urgent", "-q", "default"]
@@ -50,15 +55,18 @@ def programs(tools, library):
 class Jobs:
     """The processes of one library, and the log of the jobs that they have run."""
 
-    def __init__(self, tools, library, numbers, fallback_ports=()):
+    def __init__(self, tools, library, numbers, fallback_ports=(), job_seconds=0):
         self.library, self.stack = library, ExitStack()
         self.expected = Counter({number: 1 + (number % 20 == 0) for number in numbers})
         self.total = self.expected.total()
         self.producer_command, self.worker_command = programs(tools, library)
-        self.producer, self.workers, self.runs, self.killed = None, [], 0, 0
+        self.producer, self.workers, self.runs, self.killed, self.quit = None, [], 0, 0, 0
+        # A worker of RQ quits at any error reply, such as those of a node that was frozen. A service manager restarts it.
+        self.may_quit = library == "rq" and bool(fallback_ports)
         self.folder = Path(self.stack.enter_context(tempfile.TemporaryDirectory()))
         (self.folder / "numbers").write_text("".join(f"{number}\n" for number in numbers))
         self.output = self.stack.enter_context(open(self.folder / "output", "a"))
+        self.unread_output = self.stack.enter_context(open(self.output.name, errors="replace"))
         self.log = self.stack.enter_context(open(self.folder / "log", "w+b"))
         self.variables = {name: value for name, value in os.environ.items() if not name.startswith(("REDIS", "CELERY", "RQ_"))}
         self.variables |= {
@@ -66,6 +74,7 @@ class Jobs:
             "JOB_NUMBERS": str(self.folder / "numbers"),
             "JOB_LOG": self.log.name,
             "JOB_FALLBACK_PORTS": " ".join(map(str, fallback_ports)),
+            "JOB_SECONDS": f"{job_seconds:.3f}",
         }
 
     def close(self):
@@ -83,7 +92,8 @@ class Jobs:
         return self.producer
 
     def work(self, ports):
-        self.workers += [(self.start(self.worker_command, port), port) for port in ports]
+        processes = 5 if self.library == "rq" else 1
+        self.workers += [(self.start(self.worker_command, port), port) for port in ports for _ in range(processes)]
 
     def stop_workers(self):
         """Lets them finish the jobs that they have taken."""
@@ -107,14 +117,19 @@ class Jobs:
         return "\n".join(line[:300] for line in lines[:10])
 
     def supervise(self):
-        """Replaces the workers that a job has killed. Ends the test if a process has failed, or has logged a refusal."""
+        """Replaces the workers that have ended as expected. Ends the test if another process has failed, or logs a refusal."""
         for worker, port in list(self.workers):
-            if worker.poll() == -signal.SIGKILL:
-                self.workers.remove((worker, port))
-                self.work([port])
+            status = worker.poll()
+            if status == -signal.SIGKILL:
                 self.killed += 1
-        has_ended = any(worker.poll() is not None for worker, _ in self.workers)
-        if has_ended or self.producer.poll() or REFUSAL.search(self.messages()):
+            elif status is not None and self.may_quit:
+                self.quit += 1
+            else:
+                continue
+            self.workers.remove((worker, port))
+            self.workers.append((self.start(self.worker_command, port), port))
+        has_ended = any(worker.returncode is not None for worker, _ in self.workers)
+        if has_ended or self.producer.poll() or REFUSAL.search(self.unread_output.read()):
             if self.producer.wait(TIMEOUT):
                 verdict = "the producer failed"
             else:
@@ -137,6 +152,18 @@ class Jobs:
     def wait_for(self, runs):
         self.wait(lambda: self.runs >= runs)
         assert self.runs >= runs, f"{self.library}: stalled after {self.runs:,} of {self.total:,} runs\n{self.errors()}"
+
+    def wait_until_empty(self, port):
+        """Returns when the library itself holds no job that waits, runs or has failed for good."""
+        self.wait(lambda: self.producer.poll() == 0)
+        assert self.producer.poll() == 0, f"{self.library}: the producer hangs\n{self.errors()}"
+        self.wait(lambda: self.runs >= self.total, 10)
+        # If a fault interrupts RQ's cleanup, its lock stays taken for 15 minutes.
+        deadline = time.monotonic() + 2 * TIMEOUT + 900 * (self.library == "rq")
+        command = [*self.worker_command[:-1], "unfinished"]
+        while left := int(subprocess.check_output(command, env=self.environment(port), timeout=TIMEOUT)):
+            assert time.monotonic() < deadline, f"{self.library}: {left} jobs stay in the queue\n{self.errors()}"
+            self.wait(lambda: False, 2)
 
     def check(self, repeats=0):
         """Every job must run as often as planned, and at most `repeats` runs may come on top. Returns how many did."""
@@ -176,9 +203,12 @@ def leader(ports):
     return leaders[0]
 
 
-def without_acknowledgements(options, library, mode, count=20_000):
+def without_acknowledgements(options, library, mode, count):
     """A job whose pop reaches no worker is lost, as on Redis. So the node that dies has no clients, but it is the leader."""
-    with server(options.kvasir, options.base_port, mode) as cluster, closing(Jobs(options.tools, library, range(count))) as jobs:
+    with (
+        server(options.kvasir, options.base_port, mode) as cluster,
+        closing(Jobs(options.tools, library, range(count), job_seconds=200 / count if count < 20_000 else 0)) as jobs,
+    ):
         victim, began = leader(cluster.ports) if mode == "serial" else 2, time.monotonic()
         others = [port for node, port in enumerate(cluster.ports) if node != victim]
         jobs.work(others)
@@ -195,14 +225,15 @@ def without_acknowledgements(options, library, mode, count=20_000):
     print(f"{library}, mode {mode}: {count:,} jobs ran exactly as planned through a kill and a join, in {seconds:.0f} s")
 
 
-def with_acknowledgements(options, library, count=100_000):
+def with_acknowledgements(options, library, count):
     """Every node has clients, and the leader is the one that dies or freezes. Jobs may run again, but none may be lost."""
     # A killed worker's jobs return after up to two minutes, so these come early.
-    killers = {count * part // 10 + 1 for part in range(1, 6)}
+    killers = {count // 100 * 10 * part + 1 for part in range(1, 6)}
     numbers = [-number if number in killers else number for number in range(count)]
     with (
         server(options.kvasir, options.base_port, "serial") as cluster,
-        closing(Jobs(options.tools, library, numbers, cluster.ports)) as jobs,
+        # Fifteen workers need at least 40 seconds, so the jobs outlast the faults.
+        closing(Jobs(options.tools, library, numbers, cluster.ports, job_seconds=600 / count)) as jobs,
     ):
 
         def interrupt_leader(fail, failed, heal, healed):
@@ -231,28 +262,24 @@ def with_acknowledgements(options, library, count=100_000):
             jobs.wait_for(int(share * count))
             assert jobs.count() < count, f"the jobs were done before the {fault.__name__}"
             fault()
-        jobs.wait_for(count)
-        unfinished = [*jobs.worker_command[:-1], "unfinished"]
-        deadline = time.monotonic() + 2 * TIMEOUT
-        while left := int(subprocess.check_output(unfinished, env=jobs.environment(cluster.ports[0]))):
-            assert time.monotonic() < deadline, f"{library}: {left} jobs stay in the queue\n{jobs.errors()}"
-            jobs.wait(lambda: False, 2)
+        jobs.wait_until_empty(cluster.ports[0])
         assert jobs.killed == len(killers), f"{jobs.killed} workers were killed instead of {len(killers)}"
         # A fault can repeat only the jobs that are running or being sent.
         repeats = jobs.check(repeats=200)
     print(
         f"{library}, mode serial: none of {count:,} jobs was lost while {jobs.killed} workers and 2 leaders were killed, "
         f"2 leaders froze and a node joined; {repeats} runs were repeats, and it took {time.monotonic() - began:.0f} s"
+        + f"; {jobs.quit} workers quit after an error, and were restarted" * jobs.may_quit
     )
 
 
 def faults(options):
-    for library in options.names or ["asynq", "sidekiq", "huey"]:
-        if library == "asynq":
-            with_acknowledgements(options, library)
+    for library in options.names or FAULTS:
+        if library in ACKNOWLEDGING:
+            with_acknowledgements(options, library, options.count or 100_000)
         else:
             for mode in MODES:
-                without_acknowledgements(options, library, mode)
+                without_acknowledgements(options, library, mode, options.count or 20_000)
 
 
 def plain(count):
@@ -336,10 +363,11 @@ def main():
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("names", nargs="*", metavar="LIBRARY", help="for --faults and --rates; all by default")
     checks = parser.add_mutually_exclusive_group(required=True)
-    checks.add_argument("--faults", action="store_true", help="asynq, Sidekiq and huey while nodes die, freeze and join")
+    checks.add_argument("--faults", action="store_true", help="five job queues while nodes die, freeze and join")
     checks.add_argument("--backlog", action="store_true", help="Sidekiq keeps and drains a million jobs")
     checks.add_argument("--rates", action="store_true", help="how fast each queue drains, beside a Valkey that syncs each write")
     checks.add_argument("--ports", nargs=3, type=int, metavar="PORT", help="200 jobs on running nodes, as a scenario of run.py")
+    parser.add_argument("--count", type=int, metavar="N", help="with --faults: N jobs, not 100,000 (Sidekiq and huey: 20,000)")
     parser.add_argument("--partly", action="store_true", help="with --backlog: run 40,000 of the jobs, and read the others")
     parser.add_argument("--kvasir", metavar="FILE", help="the binary")
     parser.add_argument("--valkey", metavar="FILE", default="valkey-server", help="for --rates; redis-server also works")
@@ -350,7 +378,9 @@ def main():
         return scenario(options.tools, *options.names, options.ports)
     if not options.kvasir:
         parser.error("--kvasir is required")
-    known = ["asynq", "sidekiq", "huey"] if options.faults else RATES if options.rates else []
+    if options.count is not None and (not options.faults or options.count < FEWEST_JOBS):
+        parser.error(f"--count needs --faults, and at least {FEWEST_JOBS} jobs")
+    known = FAULTS if options.faults else RATES if options.rates else []
     if unknown := set(options.names) - set(known):
         parser.error(f"unknown: {' '.join(sorted(unknown))}. try: {' '.join(known) or 'no library'}")
     (faults if options.faults else backlog if options.backlog else rates)(options)

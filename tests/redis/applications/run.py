@@ -52,6 +52,7 @@ def uses(tools):
         **{name: f"python {name}" for name in ("dramatiq", "rq")},
         **{name: f"node {name}" for name in ("bull", "bullmq", "node-resque")},
     }
+    streams = [python, "-B", HERE / "python/streams.py"]
     jobs = [sys.executable, "-B", HERE / "jobs.py", "--tools", tools]
     return {
         "django": ("python django", [*web, "django_cache"]),
@@ -95,6 +96,9 @@ def uses(tools):
         "celery-chords": ("python celery", [*queues, "celery_chords"]),
         "celery-restore": ("python celery", [*queues, "celery_restore"]),
         "celery-5.3-restore": ("celery-5.3 celery", [*old_celery, "celery_restore"]),
+        "bullmq-events": ("node bullmq", ["node", tools / "node/bullmq-events.mjs"]),
+        "rq-results": ("python rq", [*streams, "rq_results"]),
+        "taskiq": ("python taskiq_redis", [*streams, "taskiq"]),
         "channels": ("python channels_redis", [*queues, "channels"]),
         **{name: (package, [*jobs, name, "--ports"]) for name, package in job_queues.items()},
         **{name: ("debian redis-tools", [*cli, name]) for name in ("scan", "bigkeys", "pipe", "stat", "rdb")},

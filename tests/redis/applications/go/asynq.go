@@ -87,6 +87,8 @@ func isFirst(name string) bool {
 func runTasks() {
 	runs, err := os.OpenFile(os.Getenv("JOB_LOG"), os.O_WRONLY|os.O_APPEND, 0)
 	must(err)
+	duration, err := time.ParseDuration(os.Getenv("JOB_SECONDS") + "s")
+	must(err)
 	record := func(_ context.Context, task *asynq.Task) error {
 		name := string(task.Payload())
 		number, err := strconv.Atoi(name)
@@ -95,6 +97,7 @@ func runTasks() {
 			must(syscall.Kill(os.Getpid(), syscall.SIGKILL))
 			select {}
 		}
+		time.Sleep(duration)
 		_, err = runs.WriteString(name + "\n")
 		must(err)
 		if number%20 == 0 && isFirst(name) {

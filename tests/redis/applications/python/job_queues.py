@@ -1,21 +1,39 @@
-"""The applications of ../jobs.py for the job queues of Python. Argument: `push` or `work`."""
+"""The applications of ../jobs.py for the job queues of Python. Argument: `push`, `work`, or for RQ `unfinished`."""
 
 import asyncio
 import logging
 import os
+import signal
 import sys
 import threading
+import time
 from datetime import timedelta
+from itertools import batched
 from pathlib import Path
 
 LIBRARY, LOG, URL = (os.environ[name] for name in ("JOB_LIBRARY", "JOB_LOG", "REDIS_URL"))
+SECONDS = float(os.environ["JOB_SECONDS"])
+FALLBACK_PORTS = [int(port) for port in os.environ["JOB_FALLBACK_PORTS"].split()]
+
+
+def is_first(number):
+    """Returns true only for the first call with this number, among all workers."""
+    try:
+        Path(f"{LOG}.failed.{number}").touch(exist_ok=False)
+    except FileExistsError:
+        return False
+    return True
 
 
 def record(number):
+    if number < 0 and is_first(number):
+        # The group includes the scheduler of this worker, if it has one.
+        os.killpg(0, signal.SIGKILL)
+    if SECONDS:
+        time.sleep(SECONDS)
     with open(LOG, "a") as log:
         log.write(f"{number}\n")
-    if number % 20 == 0 and not (marker := Path(f"{LOG}.failed.{number}")).exists():
-        marker.touch()
+    if number % 20 == 0 and is_first(number):
         raise RuntimeError("planned failure")
 
 
@@ -82,20 +100,73 @@ def celery(is_worker):
         task.apply_async((number,), countdown=delay)
 
 
-def rq(is_worker):
+def connect():
+    """Where faults are expected, it connects to the first node that accepts, as a TCP balancer would."""
     import redis
-    from rq import Queue, Retry, SimpleWorker
+    from redis.backoff import ConstantBackoff
+    from redis.retry import Retry
 
+    class Balanced(redis.Connection):
+        def _connect(self):
+            for port in FALLBACK_PORTS:
+                try:
+                    return super()._connect()
+                except ConnectionError:
+                    self.port = port
+            return super()._connect()
+
+    if not FALLBACK_PORTS:
+        return redis.from_url(URL)
+    return redis.from_url(URL, connection_class=Balanced, retry=Retry(ConstantBackoff(0.1), 20))
+
+
+def rq(is_worker):
+    from rq import Queue, SimpleWorker
+
+    queue = Queue(connection=connect())
     if is_worker:
-        # A worker of RQ runs one job at a time.
-        any(os.fork() == 0 for _ in range(4))
-        return SimpleWorker(["default"], connection=redis.from_url(URL)).work(with_scheduler=True, logging_level="WARNING")
-    queue, options = Queue(connection=redis.from_url(URL)), {"retry": Retry(1, interval=1)}
-    for number, delay in jobs():
-        if delay:
-            queue.enqueue_in(timedelta(seconds=delay), "job_queues.record", number, **options)
-        else:
-            queue.enqueue("job_queues.record", number, **options)
+        logging.getLogger("rq.worker").addFilter(lambda entry: "planned failure" not in entry.getMessage())
+        # By default, a worker looks for abandoned jobs every ten minutes, and waits seven for a job.
+        worker = SimpleWorker([queue], connection=queue.connection, maintenance_interval=30, worker_ttl=30)
+        return worker.work(with_scheduler=True, logging_level="WARNING")
+    if sys.argv[1] == "unfinished":
+        return print(count_unfinished(queue))
+    for batch in batched(jobs(), 20, strict=False):
+        push_batch(queue, batch)
+
+
+def push_batch(queue, batch):
+    """Where faults are expected, a transaction that failed is repeated. One that was accepted is never sent again."""
+    from redis import RedisError
+    from rq import Retry
+
+    # An abandoned job returns a minute after its timeout, and that uses up a retry.
+    name, timeout = "job_queues.record", 10
+    # RQ schedules a retry with an interval in two requests, and loses the job if only the first succeeds.
+    retry = Retry(5, interval=0 if FALLBACK_PORTS else 1)
+    deadline = time.monotonic() + 60
+    while True:
+        try:
+            with queue.connection.pipeline() as pipeline:
+                due = [queue.prepare_data(name, [number], timeout=timeout, retry=retry) for number, delay in batch if not delay]
+                queue.enqueue_many(due, pipeline=pipeline)
+                for number, wait in [(number, timedelta(seconds=delay)) for number, delay in batch if delay]:
+                    queue.enqueue_in(wait, name, number, job_timeout=timeout, retry=retry, pipeline=pipeline)
+                return pipeline.execute()
+        except RedisError as error:
+            if not FALLBACK_PORTS or time.monotonic() > deadline:
+                raise
+            logging.error(error)
+            time.sleep(0.1)
+
+
+def count_unfinished(queue):
+    """One transaction counts the jobs that are waiting, running, scheduled or failed, so it misses none that moves."""
+    with queue.connection.pipeline() as pipeline:
+        pipeline.llen(queue.key).llen(queue.intermediate_queue_key)
+        for registry in queue.started_job_registry, queue.scheduled_job_registry, queue.failed_job_registry:
+            pipeline.zcard(registry.key)
+        return sum(pipeline.execute())
 
 
 if __name__ == "__main__":

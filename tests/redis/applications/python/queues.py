@@ -174,4 +174,5 @@ def redis_lock(urls):
     assert waiter.result(), "the lock did not pass to the waiter"
 
 
-globals()[sys.argv[1]]([f"redis://127.0.0.1:{port}" for port in sys.argv[2:]])
+if __name__ == "__main__":
+    globals()[sys.argv[1]]([f"redis://127.0.0.1:{port}" for port in sys.argv[2:]])

@@ -13,6 +13,8 @@ class Recorded
   sidekiq_retry_in { 1 }
 
   def perform(number)
+    seconds = Float(ENV.fetch("JOB_SECONDS"))
+    sleep seconds if seconds > 0
     File.write(ENV.fetch("JOB_LOG"), "#{number}\n", mode: "a")
     raise "planned failure" if number % 20 == 0
   end
