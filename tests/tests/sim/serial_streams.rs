@@ -116,7 +116,7 @@ fn reader_in_a_minority_is_told_that_nothing_has_happened() {
 
 /// What the clients of one history have been told.
 #[derive(Default)]
-struct Told {
+struct ClientLog {
     /// The value of each ID that `XADD` has returned.
     added: RefCell<BTreeMap<String, String>>,
     /// The same for the entries that the group has delivered as new, and for those of the reader.
@@ -139,31 +139,30 @@ fn entries(reply: &str) -> Vec<(String, String)> {
     words.as_chunks().0.iter().map(|[id, _, value]| (id.to_string(), value.to_string())).collect()
 }
 
-async fn produce(client: RedisClient, host: usize, told: Rc<Told>) {
-    for value in (0..).map(|number| format!("{host}.{number}")).take_while(|_| !told.is_over.get())
-    {
+async fn produce(client: RedisClient, host: usize, log: Rc<ClientLog>) {
+    for value in (0..).map(|number| format!("{host}.{number}")).take_while(|_| !log.is_over.get()) {
         if let Some(id) = send(&client, host, &format!("XADD x * f {value}")).await {
-            assert_eq!(told.added.borrow_mut().insert(id, value), None, "an ID was given twice");
+            assert_eq!(log.added.borrow_mut().insert(id, value), None, "an ID was given twice");
         }
     }
 }
 
-async fn consume(client: RedisClient, host: usize, told: Rc<Told>) {
+async fn consume(client: RedisClient, host: usize, log: Rc<ClientLog>) {
     let read = format!("XREADGROUP GROUP g c{host} COUNT 5 BLOCK 500 STREAMS x >");
-    while !told.is_over.get() {
+    while !log.is_over.get() {
         for (id, value) in entries(&send(&client, host, &read).await.unwrap_or_default()) {
-            let earlier = told.delivered.borrow_mut().insert(id.clone(), value);
+            let earlier = log.delivered.borrow_mut().insert(id.clone(), value);
             assert_eq!(earlier, None, "{id} was delivered as new twice");
             send(&client, host, &format!("XACK x g {id}")).await;
         }
     }
 }
 
-async fn follow(client: RedisClient, told: Rc<Told>) {
-    for host in (0..4).cycle().take_while(|_| !told.is_over.get()) {
-        let last = told.followed.borrow().last().cloned().unwrap_or("0".into());
+async fn follow(client: RedisClient, log: Rc<ClientLog>) {
+    for host in (0..4).cycle().take_while(|_| !log.is_over.get()) {
+        let last = log.followed.borrow().last().cloned().unwrap_or("0".into());
         let reply = send(&client, host, &format!("XREAD BLOCK 500 STREAMS x {last}")).await;
-        told.followed
+        log.followed
             .borrow_mut()
             .extend(entries(&reply.unwrap_or_default()).into_iter().map(|one| one.0));
     }
@@ -174,10 +173,10 @@ async fn work_through_faults(seed: u64) {
     let settings = ["redis.page_bytes=512B", "redis.collection_cache_bytes=64KiB"];
     let (mut db, mut rng) = (cluster(seed, (4, 4), &settings).await, SmallRng::seed_from_u64(seed));
     assert_eq!(db.command(0, "XGROUP CREATE x g 0 MKSTREAM").await, "OK");
-    let (told, client) = (Rc::new(Told::default()), || db.redis_client(Duration::from_secs(5)));
-    let mut tasks = vec![spawn_local(follow(client(), told.clone()))];
-    tasks.extend((0..2).map(|host| spawn_local(produce(client(), host, told.clone()))));
-    tasks.extend((0..4).map(|host| spawn_local(consume(client(), host, told.clone()))));
+    let (log, client) = (Rc::new(ClientLog::default()), || db.redis_client(Duration::from_secs(5)));
+    let mut tasks = vec![spawn_local(follow(client(), log.clone()))];
+    tasks.extend((0..2).map(|host| spawn_local(produce(client(), host, log.clone()))));
+    tasks.extend((0..4).map(|host| spawn_local(consume(client(), host, log.clone()))));
     for _ in 0..4 {
         sleep(Duration::from_millis(rng.random_range(2_000..2_500))).await;
         let victims = BTreeSet::from([leader(&db).await, rng.random_range(0..4)]);
@@ -198,13 +197,13 @@ async fn work_through_faults(seed: u64) {
             db.wait_until_ready(host).await;
         }
     }
-    told.is_over.set(true);
+    log.is_over.set(true);
     for task in tasks {
         task.await.unwrap();
     }
     sleep_secs(5).await;
     let stored = entries(&db.command(0, "XRANGE x - +").await);
-    let followed = told.followed.take();
+    let followed = log.followed.take();
     assert!(
         followed.len() > 100 && stored.iter().map(|one| &one.0).take(followed.len()).eq(&followed)
     );
@@ -214,9 +213,9 @@ async fn work_through_faults(seed: u64) {
         "a repeat"
     );
     let stored = BTreeMap::from_iter(stored);
-    assert!(told.added.take().iter().all(|(id, value)| stored.get(id) == Some(value)), "a loss");
+    assert!(log.added.take().iter().all(|(id, value)| stored.get(id) == Some(value)), "a loss");
     // What no consumer has received is still pending, or new.
-    let mut reached = told.delivered.take();
+    let mut reached = log.delivered.take();
     for read in
         ["c0 STREAMS x 0", "c1 STREAMS x 0", "c2 STREAMS x 0", "c3 STREAMS x 0", "c STREAMS x >"]
     {

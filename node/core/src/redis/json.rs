@@ -13,12 +13,11 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::change::PendingEntry;
+use super::json_text::Text;
 use super::key::RedisKey;
 use super::resolve::RedisType;
 use super::stream::WholeStream;
@@ -37,13 +36,6 @@ pub const MEDIA_TYPE: &str = "application/vnd.kvasir.parts+json";
      return: {0}"
 )]
 pub struct InvalidCollection(String);
-
-#[derive(Serialize, Deserialize)]
-#[serde(untagged)]
-pub(super) enum Text<'a> {
-    Plain(Cow<'a, str>),
-    Base64 { base64: String },
-}
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
@@ -97,24 +89,6 @@ impl JsonScore {
             Self::Text(text) => Score::parse(text.as_bytes()),
         };
         score.ok_or_else(|| InvalidCollection("a score is not a number".to_owned()))
-    }
-}
-
-impl<'a> From<&'a [u8]> for Text<'a> {
-    fn from(bytes: &'a [u8]) -> Self {
-        match std::str::from_utf8(bytes) {
-            Ok(text) => Self::Plain(text.into()),
-            Err(_) => Self::Base64 { base64: STANDARD.encode(bytes) },
-        }
-    }
-}
-
-impl Text<'_> {
-    pub(super) fn into_bytes(self) -> Result<Bytes, base64::DecodeError> {
-        match self {
-            Self::Plain(text) => Ok(text.into_owned().into()),
-            Self::Base64 { base64 } => STANDARD.decode(base64).map(Bytes::from),
-        }
     }
 }
 

@@ -25,6 +25,7 @@ mod hash;
 mod index;
 mod index_range;
 pub mod json;
+mod json_text;
 pub mod key;
 mod latest;
 pub mod list;

@@ -10,7 +10,7 @@ use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::ELEMENT_OVERHEAD_BYTES;
-use super::json::Text;
+use super::json_text::Text;
 use crate::limits::KEY_MAX_BYTES;
 
 /// Bounds the name of a group or consumer, which each of its pending entries repeats.
