@@ -56,11 +56,6 @@ pub(crate) fn check_key(key: &[u8]) -> CommandResult {
     if is_valid_key(key) { Ok(()) } else { Err(CommandError::invalid_key()) }
 }
 
-/// An invalid key never changes, so its stamp is constant.
-pub(crate) fn stamp_of(keyspace: &mut dyn Keyspace, database: u8, key: &Bytes) -> Stamp {
-    if is_valid_key(key) { keyspace.stamp(database, key) } else { Stamp::default() }
-}
-
 pub(crate) fn integer(text: &[u8]) -> CommandResult<i64> {
     parse_integer(text).ok_or(CommandError::NOT_AN_INTEGER)
 }
@@ -184,8 +179,13 @@ impl<'a> Call<'a> {
         if is_valid_key(key) { self.data.keyspace.get(self.database, key) } else { None }
     }
 
+    /// An invalid key never changes, so its stamp is constant.
     pub fn stamp(&mut self, key: &Bytes) -> Stamp {
-        stamp_of(self.data.keyspace, self.database, key)
+        if is_valid_key(key) {
+            self.data.keyspace.stamp(self.database, key)
+        } else {
+            Stamp::default()
+        }
     }
 
     /// Sets or deletes a key, whatever it holds. Fails only if that would create an invalid key.

@@ -60,6 +60,11 @@ pub trait Keyspace {
 
     fn stamp(&mut self, database: u8, key: &Bytes) -> Stamp;
 
+    /// Whether the key is known not to have changed since it had this stamp.
+    fn is_unchanged(&mut self, database: u8, key: &Bytes, since: Stamp) -> bool {
+        self.stamp(database, key) == since
+    }
+
     /// Returns when the key was last set or deleted, in Unix milliseconds, if that is still known.
     fn written_ms(&mut self, database: u8, key: &Bytes) -> Option<u64>;
 

@@ -16,7 +16,7 @@ use kvasir_core::access::Rights;
 use smallvec::SmallVec;
 
 use crate::access::KeyUse;
-use crate::call::{Call, Context, Grants, is_valid_key, stamp_of};
+use crate::call::{Call, Context, Grants, is_valid_key};
 use crate::counters::integer_text;
 use crate::data::BYTES_PER_WORK;
 use crate::error::{CommandError, CommandResult, Stopped};
@@ -300,8 +300,10 @@ impl Request {
 
     /// Runs the items in order.
     pub fn run(&self, keyspace: &mut dyn Keyspace, context: Context) -> RunReport {
-        if self.conditions.iter().any(|one| stamp_of(keyspace, one.database, &one.key) != one.stamp)
-        {
+        let holds = |Condition { database, key, stamp }: &Condition| {
+            !is_valid_key(key) || keyspace.is_unchanged(*database, key, *stamp)
+        };
+        if !self.conditions.iter().all(holds) {
             let outcome = Ok(outcome::aborted());
             return RunReport { outcome, work: 0, has_added: false, awaited: None };
         }

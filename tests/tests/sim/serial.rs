@@ -242,6 +242,34 @@ fn owner_that_was_down_catches_up_and_tombstones_are_erased() {
     });
 }
 
+#[test]
+fn watch_on_an_absent_key_outlasts_a_generation_but_not_an_erased_write() {
+    run(async {
+        let fast = ["reclaim.generation=10s", "reclaim.min_age=5s", "reclaim.pause=2s"];
+        let mut db = cluster(18, (3, 3), &fast).await;
+        assert_eq!(db.command(0, "SET other 1").await, "OK");
+        let (old, client) = (leader(&db).await, db.redis_client(Duration::from_secs(10)));
+        let host = (old + 1) % 3;
+        let send = async |lines| {
+            let replies = client.send(&format!("n{host}:6379"), &commands(lines)).await;
+            reply_text(replies.expect("replies").last().expect("a reply"))
+        };
+        for _ in 0..5 {
+            send("WATCH k").await;
+            sleep_secs(7).await;
+            assert_eq!(send("MULTI; GET other; EXEC").await, "1");
+        }
+        send("WATCH k").await;
+        assert_eq!(script(&db, old, "SET k 1; DEL k").await, "OK; 1");
+        while db.erased() < 3 {
+            sleep_secs(1).await;
+        }
+        // The next leader has not cached the tombstone.
+        db.crash(old, Crash::DropAll).await;
+        assert_eq!(send("MULTI; GET other; EXEC").await, "");
+    });
+}
+
 async fn status(db: &Database, host: usize) -> Status {
     let response = db.admin(host, Method::GET, "/v1/status", None).await.expect("a response");
     serde_json::from_slice(&response.body).expect("a status")

@@ -53,6 +53,13 @@ impl GenerationMargins {
         data_generation.saturating_add(self.late) >= own_generation
     }
 
+    /// Whether a member can be sure that no record was erased that was written after some member was
+    /// at `earlier`. All were then at most one below that, and so is the lowest confirmation. Erasure
+    /// waits for every member's report.
+    pub const fn keeps_writes_since(self, earlier: u64, own_generation: u64) -> bool {
+        own_generation.saturating_add(1) < earlier.saturating_add(self.report)
+    }
+
     /// Whether a peer shows that the cluster advanced without this member, as after a rollback.
     pub const fn is_behind(self, own_generation: u64, peer_generation: u64) -> bool {
         peer_generation >= own_generation.saturating_add(2)

@@ -6,6 +6,7 @@ use std::rc::Rc;
 use bytes::Bytes;
 use foldhash::HashMap;
 use kvasir_commands::{CURSOR_END, Entry, Keyspace, Listed, Missing, Stamp};
+use kvasir_core::reclaim::GenerationMargins;
 use kvasir_core::version::{RedisType, Version, Versioned};
 use kvasir_journal::planted::{Bug, is_planted};
 use kvasir_pages::{PageChange, Splice};
@@ -340,7 +341,7 @@ impl<H: Host> Keyspace for Draft<'_, H> {
         self.change(Written { key, entry: Some(entry), splice, is_quiet: true });
     }
 
-    /// Reclaim can erase all traces of a key that was set and deleted, but not within a generation.
+    /// A key without a record has the epoch 0, and the reclaim generation as its counter.
     fn stamp(&mut self, database: u8, key: &Bytes) -> Stamp {
         self.get(database, key);
         let key = Key { database, name: key.clone() };
@@ -350,6 +351,17 @@ impl<H: Host> Keyspace for Draft<'_, H> {
         };
         let version = version.unwrap_or(Version { epoch: 0, counter: self.host.generation() });
         [self.host.incarnation(database), version.epoch, version.counter]
+    }
+
+    /// Reclaim can erase all traces of a key that was set and deleted, but not so soon that the end of
+    /// one generation has to abort a transaction. Some clients take an abort for a duplicate.
+    fn is_unchanged(&mut self, database: u8, key: &Bytes, since: Stamp) -> bool {
+        match (since, self.stamp(database, key)) {
+            ([old, 0, earlier], [incarnation, 0, generation]) if old == incarnation => {
+                GenerationMargins::RULE.keeps_writes_since(earlier, generation)
+            }
+            (since, now) => since == now,
+        }
     }
 
     fn written_ms(&mut self, database: u8, key: &Bytes) -> Option<u64> {
