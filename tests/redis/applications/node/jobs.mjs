@@ -76,7 +76,8 @@ async function bullmq() {
   const worker = () => new Worker("jobs", (job) => record(job.data.number), settings).on("error", onError);
   return {
     add,
-    producers: 8,
+    // They must outpace the workers, so that jobs are waiting when their node freezes.
+    producers: 32,
     work: () => Array.from({ length: 5 }, worker),
     unfinished: () => queue.getJobCountByTypes("waiting", "active", "delayed", "failed"),
   };
