@@ -51,7 +51,8 @@ fn stored_form_is_fixed() {
                  xreadgroup group g c streams x >";
     keyspace.run(&request(lines), PAGES).unwrap();
     let (id, time) = (&(1_u128 << 64 | 2).to_be_bytes()[..], &b"\xc0\x84\x3d"[..]);
-    let indexes: [(&[&[u8]], &[&[u8]]); 6] = [
+    type Parts<'a> = &'a [&'a [u8]];
+    let indexes: [(Parts, Parts); 6] = [
         (&[id], &[b"\x02\x01f\x01v"]),
         (&[], &[b"\x03\0\x02\x03\0"]),
         (&[b"g"], &[b"\x01\x02\0"]),
