@@ -24,7 +24,3 @@ s/assert_error "\*xread\w* command is not allowed with BLOCK option from scripts
   s/^        for /        r multi; for /
   /r multi; for /,/^        }/s/^        }$/&; r exec/
 }
-
-# One fuzzer deletes about 200 entries instead of 2,000, and the other reads 20 ranges instead of 100.
-s/radix-tree-keys\] > 20}/radix-tree-keys] > 2}/
-/^    test {XRANGE fuzzing}/,/^    }/s/$j < 100}/$j < 20}/
