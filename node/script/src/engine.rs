@@ -219,6 +219,8 @@ impl LuaVm {
             // Luau's generator takes 32 bits.
             self.runner.call((script, host, (seed ^ seed >> 32) as i32))
         })?;
+        // The script has ended, and mlua is faster without a limit.
+        self.lua.set_memory_limit(0)?;
         let Some(line) = failed_line else { return reply::from_lua(meter, value) };
         let text = reply::line(&self.lua.unpack::<LuaString>(value)?.as_bytes());
         Ok(Reply::Error(format!("{text} script: {}, on @user_script:{line}.", sha1_hex(source))))

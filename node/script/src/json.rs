@@ -2,6 +2,7 @@
 
 use mlua::{Lua, Table, Value};
 
+use crate::builder::Builder;
 use crate::meter::{Aborted, Failure, JSON_VALUE_BYTES, Meter};
 use crate::number;
 
@@ -20,7 +21,7 @@ pub(crate) fn encode(lua: &Lua, meter: &Meter, value: &Value) -> Result<Value, F
 
 pub(crate) fn decode(lua: &Lua, meter: &Meter, text: &[u8]) -> Result<Value, Failure> {
     meter.charge_json(text.len())?;
-    let mut decoder = Decoder { lua, meter, text, position: 0 };
+    let mut decoder = Decoder { builder: Builder::new(lua, meter)?, text, position: 0 };
     let value = decoder.value(0)?;
     if decoder.peek().is_some() { Err(decoder.expected("the end")) } else { Ok(value) }
 }
@@ -153,8 +154,7 @@ impl Encoder<'_> {
 }
 
 struct Decoder<'a> {
-    lua: &'a Lua,
-    meter: &'a Meter,
+    builder: Builder<'a>,
     text: &'a [u8],
     position: usize,
 }
@@ -191,10 +191,11 @@ impl Decoder<'_> {
     }
 
     fn value(&mut self, depth: usize) -> Result<Value, Failure> {
-        self.meter.charge_json(JSON_VALUE_BYTES)?;
+        self.builder.meter.charge_json(JSON_VALUE_BYTES)?;
+        self.builder.check_room(0)?;
         match self.peek() {
             Some(b'{' | b'[') if depth == DEPTH_MAX => {
-                Err(self.meter.abort(Aborted::Nesting(DEPTH_MAX)).into())
+                Err(self.builder.meter.abort(Aborted::Nesting(DEPTH_MAX)).into())
             }
             Some(b'{') => self.table(b'}', depth + 1),
             Some(b'[') => self.table(b']', depth + 1),
@@ -208,7 +209,7 @@ impl Decoder<'_> {
     }
 
     fn table(&mut self, end: u8, depth: usize) -> Result<Value, Failure> {
-        let table = self.lua.create_table()?;
+        let table = self.builder.table(0)?;
         self.position += 1;
         let mut first = true;
         while !self.accept(&[end]) {
@@ -254,7 +255,7 @@ impl Decoder<'_> {
             match rest.get(plain) {
                 Some(b'"') => break,
                 Some(_) => {
-                    self.meter.charge_json(ESCAPE_BYTES)?;
+                    self.builder.meter.charge_json(ESCAPE_BYTES)?;
                     let escaped = self.escape().ok_or_else(|| self.expected("an escape code"))?;
                     string.extend(escaped.encode_utf8(&mut [0; 4]).as_bytes());
                 }
@@ -262,7 +263,7 @@ impl Decoder<'_> {
             }
         }
         self.position += 1;
-        Ok(Value::String(self.lua.create_string(string)?))
+        Ok(self.builder.string(&string)?)
     }
 
     fn escape(&mut self) -> Option<char> {

@@ -4,6 +4,7 @@
 //! untrusted code. An [`Engine`] does not handle keys or commands; its caller runs each
 //! `redis.call`.
 
+mod builder;
 mod checkpoints;
 mod compile;
 mod digest;

@@ -4,6 +4,7 @@
 use mlua::{Lua, Table, Value};
 use rmp::{Marker, decode, encode};
 
+use crate::builder::Builder;
 use crate::meter::{Aborted, Failure, Meter};
 use crate::number;
 
@@ -22,8 +23,8 @@ pub(crate) fn pack(lua: &Lua, meter: &Meter, values: &Table, count: u32) -> mlua
 /// Decodes up to `limit` values into a list, whose field `n` is their number and whose field `rest`
 /// is the number of unread bytes.
 pub(crate) fn unpack(lua: &Lua, meter: &Meter, data: &[u8], limit: f64) -> Result<Value, Failure> {
-    let mut decoder = Decoder { lua, meter, rest: data };
-    let (values, mut count) = (lua.create_table()?, 0);
+    let mut decoder = Decoder { builder: Builder::new(lua, meter)?, rest: data };
+    let (values, mut count) = (decoder.builder.table(0)?, 0);
     while !decoder.rest.is_empty() && f64::from(count) < limit {
         count += 1;
         values.raw_set(count, decoder.value(0)?)?;
@@ -96,8 +97,7 @@ impl Encoder<'_> {
 }
 
 struct Decoder<'a> {
-    lua: &'a Lua,
-    meter: &'a Meter,
+    builder: Builder<'a>,
     rest: &'a [u8],
 }
 
@@ -105,9 +105,10 @@ impl Decoder<'_> {
     fn value(&mut self, depth: usize) -> Result<Value, Failure> {
         use Marker::*;
         if depth > UNPACK_DEPTH_MAX {
-            return Err(self.meter.abort(Aborted::Nesting(UNPACK_DEPTH_MAX)).into());
+            return Err(self.builder.meter.abort(Aborted::Nesting(UNPACK_DEPTH_MAX)).into());
         }
-        self.meter.charge_value(0)?;
+        self.builder.meter.charge_value(0)?;
+        self.builder.check_room(0)?;
         let rest = &mut self.rest;
         Ok(match Marker::from_u8(*complete(rest.first())?) {
             Null => complete(decode::read_nil(rest).ok()).map(|()| Value::Nil)?,
@@ -120,18 +121,18 @@ impl Decoder<'_> {
             FixStr(_) | Str8 | Str16 | Str32 => {
                 let length = complete(decode::read_str_len(rest).ok())? as usize;
                 let text = complete(rest.split_off(..length))?;
-                self.meter.charge_value(length)?;
-                Value::String(self.lua.create_string(text)?)
+                self.builder.meter.charge_value(length)?;
+                self.builder.string(text)?
             }
             FixArray(_) | Array16 | Array32 => {
-                let table = self.lua.create_table()?;
+                let table = self.builder.table(0)?;
                 for index in 1..=complete(decode::read_array_len(rest).ok())? {
                     table.raw_set(index, self.value(depth + 1)?)?;
                 }
                 Value::Table(table)
             }
             FixMap(_) | Map16 | Map32 => {
-                let table = self.lua.create_table()?;
+                let table = self.builder.table(0)?;
                 for _ in 0..complete(decode::read_map_len(rest).ok())? {
                     let (key, value) = (self.value(depth + 1)?, self.value(depth + 1)?);
                     if key.is_nil() || key.as_number().is_some_and(f64::is_nan) {

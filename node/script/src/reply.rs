@@ -4,6 +4,7 @@ use bytes::Bytes;
 use mlua::{Lua, MultiValue, Table, Value};
 use serde::{Deserialize, Serialize};
 
+use crate::builder::Builder;
 use crate::meter::{Aborted, Meter};
 use crate::number;
 
@@ -49,25 +50,34 @@ impl Reply {
 }
 
 pub(crate) fn to_lua(lua: &Lua, meter: &Meter, reply: Reply) -> mlua::Result<Value> {
-    meter.charge_value(if let Reply::Bulk(bytes) = &reply { bytes.len() } else { 0 })?;
+    build(&Builder::new(lua, meter)?, reply)
+}
+
+fn build(builder: &Builder, reply: Reply) -> mlua::Result<Value> {
+    builder.meter.charge_value(if let Reply::Bulk(bytes) = &reply { bytes.len() } else { 0 })?;
+    let line_as = |field: &str, line: String| {
+        let table = builder.table(0)?;
+        table.raw_set(field, builder.string(line.as_bytes())?).map(|()| Value::Table(table))
+    };
     Ok(match reply {
         Reply::Nil => Value::Boolean(false),
         Reply::Integer(number) => Value::Number(number as f64),
-        Reply::Bulk(bytes) => Value::String(lua.create_string(bytes)?),
-        Reply::Status(line) => Value::Table(lua.create_table_from([("ok", line)])?),
-        Reply::Error(line) => Value::Table(lua.create_table_from([("err", line)])?),
+        Reply::Bulk(bytes) => builder.string(&bytes)?,
+        Reply::Status(line) => line_as("ok", line)?,
+        Reply::Error(line) => line_as("err", line)?,
         Reply::Array(items) => {
-            let table = lua.create_table_with_capacity(items.len(), 0)?;
+            let table = builder.table(items.len())?;
             for item in items {
-                table.raw_push(to_lua(lua, meter, item)?)?;
+                table.raw_push(build(builder, item)?)?;
             }
             Value::Table(table)
         }
-        Reply::Map(_) | Reply::Set(_) | Reply::Double(_) => to_lua(lua, meter, reply.to_resp2())?,
+        Reply::Map(_) | Reply::Set(_) | Reply::Double(_) => build(builder, reply.to_resp2())?,
     })
 }
 
 /// Converts the arguments of `redis.call` to a command, or to an error line if they are invalid.
+/// Each has its own memory, since the caller may keep a short key from beside a large value.
 pub(crate) fn command(
     meter: &Meter,
     arguments: MultiValue,

@@ -603,6 +603,41 @@ fn memory_is_bounded() {
 }
 
 #[test]
+fn replies_and_decoded_values_count_as_memory() {
+    let (engine, large) = (Engine::default(), Bytes::from(vec![b'x'; 9 << 20]));
+    engine.limit_steps(5_000_000);
+    let mut replies = |command: Vec<Bytes>| {
+        Ok(match &command[0][..] {
+            b"strings" => {
+                Reply::Array(vec![Reply::Bulk(large.clone()), Reply::Bulk(large.slice(1..))])
+            }
+            b"numbers" => Reply::Array(vec![Reply::Integer(1); 1_100_000]),
+            _ => Reply::Nil,
+        })
+    };
+    for source in [
+        "return #redis.pcall('strings')",
+        "return #redis.pcall('numbers')",
+        "return pcall(cmsgpack.unpack, '\\221\\0\\20\\0\\0' .. ('\\1'):rep(20 * 2^16))",
+        "local kept = ('x'):rep(15 * 2^20) return pcall(cjson.decode, '[' .. ('1,'):rep(1e5) .. '1]')",
+        // The limit holds again afterwards, also after an error.
+        "redis.call('nothing') pcall(cjson.decode, '[') return #('x'):rep(17 * 2^20)",
+    ] {
+        let reply = engine.run(source.as_bytes(), &[], &[], 0, &mut replies);
+        assert_eq!(reply, Err(Aborted::Memory), "{source}");
+    }
+}
+
+#[test]
+fn key_of_a_call_keeps_no_value_in_memory() {
+    let reply =
+        Engine::default().run(b"return redis.call('set', 'k', 'v')", &[], &[], 0, &mut |args| {
+            Ok(Reply::Integer(args.iter().filter(|arg| arg.is_unique()).count() as i64))
+        });
+    assert_eq!(reply, Ok(Reply::Integer(3)));
+}
+
+#[test]
 fn arguments_do_not_count_as_memory() {
     let args = [Bytes::from(vec![b'x'; 17 << 20])];
     let reply =

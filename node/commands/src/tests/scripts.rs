@@ -95,7 +95,7 @@ fn script_that_runs_out_of_memory_in_a_reply_stops_its_request() {
         ..LIMITS
     };
     let mut keyspace = MemoryKeyspace::new();
-    let elements = String::from_iter((0..200_000).map(|number| format!(" element-{number}")));
+    let elements = String::from_iter((0..400_000).map(|number| format!(" element-{number}")));
     keyspace.run(&request(&format!("rpush l{elements}")), limits).unwrap();
     for _ in 0..4 {
         let stopped = keyspace.run(&request("eval redis.call('lrange','l',0,-1) 0"), limits);
