@@ -261,7 +261,7 @@ impl ListenerState {
                         };
                     }
                     Err(reason) => {
-                        self.stats.record_close(remote, &reason);
+                        self.stats.record_refusal(remote, &reason);
                         send_close(writer, &self.me.refuse(&hello, reason), hello.class, deadline)
                             .await;
                         return None;
@@ -289,7 +289,7 @@ impl ListenerState {
         class: Class,
         deadline: Instant,
     ) {
-        self.stats.record_close(remote, &reason);
+        self.stats.record_refusal(remote, &reason);
         send_close(writer, &reason, class, deadline).await;
     }
 
@@ -320,7 +320,7 @@ impl ListenerState {
             ended = self.read_requests(reader, remote, hello, outbox) => ended,
         };
         if let Some(reason) = ended {
-            self.stats.record_close(remote, &reason);
+            self.stats.record_refusal(remote, &reason);
             outbox.push_encoded(reason.frame(hello.class));
         }
         // Flush the queued replies. Resume the same write future, so that no frame is truncated.

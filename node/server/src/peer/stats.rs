@@ -70,10 +70,26 @@ impl PeerStats {
     /// Counts a close reason that was sent or received. Warns only once per host and code, so that
     /// a misconfigured peer cannot flood the log.
     pub(super) fn record_close(&self, address: &str, reason: &CloseReason) {
+        self.count_close(address, reason, reason.is_alarming());
+    }
+
+    /// Like [`Self::record_close`], for a reason that this node sends. The frames of an older process
+    /// prove no clone, since they may have waited here while it was restarted. Gossip finds a clone.
+    pub(super) fn record_refusal(&self, address: &str, reason: &CloseReason) {
+        let is_alarming = reason.is_alarming() && *reason != CloseReason::DuplicateProcess;
+        self.count_close(address, reason, is_alarming);
+    }
+
+    #[cfg(test)]
+    pub(super) fn has_warned(&self) -> bool {
+        !self.logged_warnings.lock().unwrap_or_else(PoisonError::into_inner).is_empty()
+    }
+
+    fn count_close(&self, address: &str, reason: &CloseReason, is_alarming: bool) {
         if let Some(counter) = self.close_counts.get(reason.index()) {
             add(counter, 1);
         }
-        if reason.is_alarming() && self.is_first_warning(address, reason.code()) {
+        if is_alarming && self.is_first_warning(address, reason.code()) {
             tracing::warn!(peer = address, code = reason.code(), "connection refused: {reason}");
         } else {
             tracing::debug!(peer = address, code = reason.code(), "connection ended: {reason}");

@@ -83,6 +83,8 @@ fn duplicate_process_cannot_send_data() {
             "gossip still works, so the duplicate can learn the cause"
         );
         assert!(b.close_count("twin") >= 2 && b.echo.handled.get() == 3);
+        assert!(duplicate.stats.has_warned());
+        assert!(!b.stats.has_warned(), "the last frames of a restarted node look the same");
     });
 }
 
