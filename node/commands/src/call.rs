@@ -212,8 +212,8 @@ impl<'a> Call<'a> {
             (Some(old), Some(new)) if std::ptr::eq(&*old.value, &*new.value) => {
                 // The journal need not repeat an inline collection for a new deadline.
                 if old.deadline_ms != new.deadline_ms && new.kind != RedisType::String {
-                    let (new, splice) = (Some(new.clone()), Some(Splice::default()));
-                    self.data.keyspace.put(self.database, key, new, splice);
+                    let (new, splice) = (new.clone(), Some(Splice::default()));
+                    self.data.keyspace.put_quietly(self.database, key, new, splice);
                     return Ok(());
                 }
                 (old.kind, old.deadline_ms) == (new.kind, new.deadline_ms)

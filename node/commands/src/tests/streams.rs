@@ -166,7 +166,7 @@ fn only_new_entries_groups_and_consumers_need_free_disk_space() {
 fn only_changes_that_can_end_a_wait_wake_the_readers() {
     let waking = "xadd x * f v,xgroup setid x g 0,xgroup destroy x g,rename x y";
     let quiet = "xreadgroup group g c streams x >,xack x g 1,xautoclaim x g c 0 0,xdel x 2,\
-        xtrim x maxlen 1,xgroup delconsumer x g a,xgroup create x h 0";
+        xtrim x maxlen 1,xgroup delconsumer x g a,xgroup create x h 0,expire x 99";
     for (lines, quiet_puts) in [(waking, 0), (quiet, 1)] {
         for line in lines.split(',') {
             let mut keyspace = filled(40, LIMITS);

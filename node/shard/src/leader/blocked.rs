@@ -51,7 +51,7 @@ struct Queue {
     kind: Option<RedisType>,
     /// The number of that change.
     changed: u64,
-    /// When the key expires, if that ends a wait.
+    /// When the key expires, if that may end a wait.
     deadline_ms: Option<u64>,
     /// Whether it has a signal that has not begun.
     is_signalled: bool,
@@ -116,6 +116,14 @@ impl Blocked {
         }
     }
 
+    /// Notes a change that wakes nobody now. It may have moved the key's deadline.
+    pub fn note_quietly(&mut self, Change { key, record }: &Change) {
+        if self.queues.contains_key(key) {
+            let record = Versioned::decode_record(record).expect("the leader has encoded it");
+            self.set_deadline(key, record.deadline_ms);
+        }
+    }
+
     /// A flush or an expiry changes no record, but it ends the groups of a stream.
     pub fn note_ended_keys(&mut self, host: &impl Host) {
         if self.queues.is_empty() {
@@ -143,12 +151,18 @@ impl Blocked {
     }
 
     fn note_deadlines(&mut self, keys: &[Awaited]) {
-        for Awaited { database, key, deadline_ms, .. } in keys {
-            let key = Key { database: *database, name: key.clone() };
-            if let Some((queue, ms)) = self.queues.get_mut(&key).zip(*deadline_ms) {
-                queue.deadline_ms = Some(ms);
-                self.next_expiry_ms = Some(self.next_expiry_ms.map_or(ms, |next| next.min(ms)));
-            }
+        for one in keys.iter().filter(|one| one.deadline_ms.is_some()) {
+            self.set_deadline(
+                &Key { database: one.database, name: one.key.clone() },
+                one.deadline_ms,
+            );
+        }
+    }
+
+    fn set_deadline(&mut self, key: &Key, deadline_ms: Option<u64>) {
+        if let Some(queue) = self.queues.get_mut(key) {
+            queue.deadline_ms = deadline_ms;
+            self.next_expiry_ms = self.next_expiry_ms.into_iter().chain(deadline_ms).min();
         }
     }
 

@@ -159,8 +159,9 @@ impl Leader {
     }
 
     fn apply(&mut self, Recorded { change, splice, is_quiet }: Recorded, host: &impl Host) {
-        if !is_quiet {
-            self.blocked.note(&change);
+        match is_quiet {
+            true => self.blocked.note_quietly(&change),
+            false => self.blocked.note(&change),
         }
         if !change.key.is_page() {
             self.lookups.note(&change, self.pins.open(), host);
