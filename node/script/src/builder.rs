@@ -1,7 +1,7 @@
 //! Builds many Lua values from Rust within the memory limit of a run.
 //!
 //! Under a limit, mlua makes a protected call for each allocation, which costs more than the value.
-//! So a builder lifts the limit, and checks it itself before each value.
+//! So a builder lifts the limit, and checks it itself for each value.
 
 use mlua::{Lua, Table, Value};
 
@@ -22,7 +22,7 @@ impl<'a> Builder<'a> {
         Ok(Self { lua, meter, limit_bytes: lua.set_memory_limit(0)? })
     }
 
-    /// Aborts the run unless `bytes` more fit. A growing table needs this for each item.
+    /// Aborts the run unless `bytes` more fit. A growing table needs this after each item.
     pub fn check_room(&self, bytes: usize) -> mlua::Result<()> {
         match self.lua.used_memory() + bytes > self.limit_bytes {
             true => Err(self.meter.abort(Aborted::Memory)),

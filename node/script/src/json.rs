@@ -192,7 +192,6 @@ impl Decoder<'_> {
 
     fn value(&mut self, depth: usize) -> Result<Value, Failure> {
         self.builder.meter.charge_json(JSON_VALUE_BYTES)?;
-        self.builder.check_room(0)?;
         match self.peek() {
             Some(b'{' | b'[') if depth == DEPTH_MAX => {
                 Err(self.builder.meter.abort(Aborted::Nesting(DEPTH_MAX)).into())
@@ -219,6 +218,7 @@ impl Decoder<'_> {
             }
             if end == b']' {
                 table.raw_push(self.value(depth)?)?;
+                self.builder.check_room(0)?;
                 continue;
             }
             if self.peek() != Some(b'"') {
@@ -229,6 +229,7 @@ impl Decoder<'_> {
                 return Err(self.expected("colon"));
             }
             table.raw_set(key, self.value(depth)?)?;
+            self.builder.check_room(0)?;
         }
         Ok(Value::Table(table))
     }

@@ -28,6 +28,7 @@ pub(crate) fn unpack(lua: &Lua, meter: &Meter, data: &[u8], limit: f64) -> Resul
     while !decoder.rest.is_empty() && f64::from(count) < limit {
         count += 1;
         values.raw_set(count, decoder.value(0)?)?;
+        decoder.builder.check_room(0)?;
     }
     values.raw_set("n", count)?;
     values.raw_set("rest", decoder.rest.len())?;
@@ -108,7 +109,6 @@ impl Decoder<'_> {
             return Err(self.builder.meter.abort(Aborted::Nesting(UNPACK_DEPTH_MAX)).into());
         }
         self.builder.meter.charge_value(0)?;
-        self.builder.check_room(0)?;
         let rest = &mut self.rest;
         Ok(match Marker::from_u8(*complete(rest.first())?) {
             Null => complete(decode::read_nil(rest).ok()).map(|()| Value::Nil)?,
@@ -128,6 +128,7 @@ impl Decoder<'_> {
                 let table = self.builder.table(0)?;
                 for index in 1..=complete(decode::read_array_len(rest).ok())? {
                     table.raw_set(index, self.value(depth + 1)?)?;
+                    self.builder.check_room(0)?;
                 }
                 Value::Table(table)
             }
@@ -139,6 +140,7 @@ impl Decoder<'_> {
                         return Err("table index is nil or NaN".into());
                     }
                     table.raw_set(key, value)?;
+                    self.builder.check_room(0)?;
                 }
                 Value::Table(table)
             }

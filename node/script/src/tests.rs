@@ -629,6 +629,23 @@ fn replies_and_decoded_values_count_as_memory() {
 }
 
 #[test]
+fn last_item_of_a_decoded_table_counts_as_memory() {
+    for (decode, text) in [
+        ("cjson.decode", "'[' .. ('1,'):rep(n - 1) .. '1]'"),
+        ("cmsgpack.unpack", "struct.pack('>BI4', 221, n) .. ('\\1'):rep(n)"),
+    ] {
+        // One item more doubles the table to 2 MiB.
+        for (items, expected) in
+            [(65_536, Ok(Reply::Integer(65_536))), (65_537, Err(Aborted::Memory))]
+        {
+            let source =
+                format!("local n, kept = {items}, ('x'):rep(14.3 * 2^20) return #{decode}({text})");
+            assert_eq!(run_on(&Engine::default(), &source), expected, "{source}");
+        }
+    }
+}
+
+#[test]
 fn key_of_a_call_keeps_no_value_in_memory() {
     let reply =
         Engine::default().run(b"return redis.call('set', 'k', 'v')", &[], &[], 0, &mut |args| {
