@@ -14,7 +14,6 @@ use std::ops::Range;
 use bytes::Bytes;
 use kvasir_core::access::Rights;
 use smallvec::SmallVec;
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::access::KeyUse;
 use crate::call::{Call, Context, Grants, is_valid_key};
@@ -269,12 +268,6 @@ impl Request {
     /// Returns the number of its scripts.
     pub fn scripts(&self) -> usize {
         self.items.iter().filter(|item| item.command.is_some_and(Command::is_script)).count()
-    }
-
-    /// Returns a number that requests with the same scripts share, whatever their arguments.
-    pub fn scripts_hash(&self) -> u64 {
-        let scripts = self.items.iter().filter(|item| item.command.is_some_and(Command::is_script));
-        scripts.fold(0, |hash, item| xxh3_64_with_seed(&self.args[item.args.start + 1], hash))
     }
 
     /// Returns what its client can do if it exceeds a limit.

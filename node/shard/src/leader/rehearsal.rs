@@ -3,13 +3,11 @@
 //! Each such run loads what it has lacked. That is not enough for scripts that compute their keys:
 //! a thousand that take the next number of a job would all load the same key, and one would get it.
 //! So they are *rehearsed* in order on one draft, and share one round of loads. A rehearsal only
-//! prefetches, so a wrong guess is harmless. But it costs a run, so a script whose rehearsals keep
-//! finding nothing further is left out, until its order seems to matter again.
+//! prefetches, so a wrong guess is harmless.
 //!
 //! Rivals could still change what a request needs after each of its runs. After four, the oldest
 //! such request *holds* the keys that it has met, and writes to them wait until it has ended.
 
-use foldhash::HashMap;
 use kvasir_journal::planted::{Bug, is_planted};
 
 use super::Leader;
@@ -26,10 +24,6 @@ const REHEARSAL_WORK: usize = 500_000;
 /// The most leaves that are read ahead on each side of an unloaded one.
 const READ_AHEAD_MAX: usize = 127;
 const STALLS_BEFORE_HOLDING: u32 = 4;
-/// A script is no longer rehearsed after this many fruitless runs in a row.
-const FRUITLESS_MAX: u32 = 32;
-/// The counts are forgotten beyond this many scripts. Only generated scripts reach it.
-const COUNTED_SCRIPTS_MAX: usize = 4_096;
 
 struct Holder {
     place: u64,
@@ -52,8 +46,6 @@ pub(super) struct Rehearsals {
     stalled: Vec<u64>,
     round: Option<Round>,
     holder: Option<Holder>,
-    /// By the hash of a request's scripts, its last rehearsed runs that have found nothing further.
-    fruitless: HashMap<u64, u32>,
     pub incomplete_runs: u64,
     pub rehearsed_runs: u64,
 }
@@ -68,22 +60,6 @@ impl Rehearsals {
     pub fn holds_against(&self, place: Option<u64>, key: &Key, waiting: &Waiting) -> bool {
         let other = self.holder.as_ref().filter(|holder| Some(holder.place) != place);
         other.is_some_and(|holder| waiting.awaits(holder.place, key).is_some())
-    }
-
-    /// Returns whether scripts are worth a rehearsal. They are again once they seem contended.
-    fn is_fruitful(&mut self, scripts: u64, is_contended: bool) -> bool {
-        if is_contended {
-            self.fruitless.remove(&scripts);
-        }
-        self.fruitless.get(&scripts).is_none_or(|runs| *runs < FRUITLESS_MAX)
-    }
-
-    fn note_run(&mut self, scripts: u64, has_found_more: bool) {
-        if self.fruitless.len() >= COUNTED_SCRIPTS_MAX {
-            self.fruitless.clear();
-        }
-        let runs = self.fruitless.entry(scripts).or_default();
-        *runs = if has_found_more { 0 } else { FRUITLESS_MAX.min(*runs + 1) };
     }
 
     /// Lets the requests go on whose rehearsal or holder has ended. Returns whether there was one.
@@ -146,7 +122,6 @@ impl Leader {
         job.read_ahead += usize::from(needs.lacks_leaf) * (job.read_ahead + 1);
         job.read_ahead = job.read_ahead.min(READ_AHEAD_MAX);
         let (stalls, has_scripts) = (job.stalls, job.request.scripts() > 0);
-        let scripts = job.request.scripts_hash();
         // Pages are about half full at least, so these need not be loaded to be refused.
         let mut pages =
             Vec::from_iter(needs.missing.iter().map(|(key, _)| key).filter(|key| key.is_page()));
@@ -155,15 +130,12 @@ impl Leader {
         if !has_scripts && pages.len() * self.limits.page_bytes / 2 > self.read_max_bytes() {
             return self.refuse_for_reading(place);
         }
-        let is_contended =
-            stalls > 1 || needs.missing.iter().any(|(key, _)| self.waiting.wants(key));
-        let is_rehearsed = has_scripts && self.rehearsals.is_fruitful(scripts, is_contended);
         self.want_all(place, &needs);
         needs.queries.into_iter().for_each(|query| self.look_up(place, query, host));
         let holds = stalls >= STALLS_BEFORE_HOLDING
             && !is_planted(Bug::NoHolding)
             && self.rehearsals.hold(place, clock_us, &mut self.waiting);
-        if is_rehearsed && !holds && !is_planted(Bug::NoRehearsal) {
+        if has_scripts && !holds && !is_planted(Bug::NoRehearsal) {
             self.rehearsals.stalled.push(place);
             self.waiting.set_parked(place, true);
         }
@@ -194,14 +166,7 @@ impl Leader {
                 break;
             }
             work += run_on(&mut draft, job, context).work;
-            let needs = std::mem::take(&mut draft.needs);
-            let is_new = |(key, _): &(Key, _)| self.waiting.awaits(place, key).is_none();
-            // The first has no rival before it, so it shows nothing about their order.
-            if !found.is_empty() {
-                self.rehearsals
-                    .note_run(job.request.scripts_hash(), needs.missing.iter().any(is_new));
-            }
-            found.push((place, needs));
+            found.push((place, std::mem::take(&mut draft.needs)));
         }
         drop(draft);
         self.turn_work += work;

@@ -55,30 +55,6 @@ fn thousand_new_jobs_share_their_rounds_of_loads() {
 }
 
 #[test]
-fn script_is_rehearsed_only_while_its_order_matters() {
-    let source = "local id = ARGV[2] == 'counted' and redis.call('incr', 'ids') or 0
-        return redis.call('incr', 'job:' .. id .. ':' .. ARGV[1])";
-    let case = |world: &mut World| {
-        let mut totals = vec![(0, 0)];
-        for (wave, kind) in ["own", "own", "counted", "counted"].into_iter().enumerate() {
-            let clients = Vec::from_iter((0..300).map(|at| {
-                world.send_request(at % NODES, script(source, &[&format!("{wave}.{at}"), kind]))
-            }));
-            clients.into_iter().try_for_each(|client| world.wait_for_reply(client).map(drop))?;
-            let stats = world.nodes.iter().find_map(|node| node.member.as_ref()?.status().leading);
-            totals.extend(
-                stats.map(|one| (one.incomplete_runs - one.rehearsed_runs, one.rehearsed_runs)),
-            );
-        }
-        Ok(Vec::from_iter(totals.array_windows().map(|[old, new]| (new.0 - old.0, new.1 - old.1))))
-    };
-    // For each wave, the runs that had to wait and the rehearsed ones.
-    let waves = run(None, case).unwrap();
-    assert_eq!(waves[1], (300, 0), "{waves:?}");
-    assert!(waves[3].0 < 450 && waves[3].1 >= 200, "{waves:?}");
-}
-
-#[test]
 fn script_ends_although_rivals_keep_changing_which_key_it_needs() {
     let source = "local id = redis.call('get', 'ids') or 0
         local other = redis.call('incr', 'a:' .. id)
