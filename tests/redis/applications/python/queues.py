@@ -86,8 +86,8 @@ def celery_application(url, backend=None, **transport):
     return app
 
 
-def wait_for(is_done, workers, otherwise):
-    deadline = time.monotonic() + 60
+def wait_for(is_done, workers, otherwise, seconds=60):
+    deadline = time.monotonic() + seconds
     while not is_done():
         if not all(worker.is_alive() for worker in workers):
             sys.exit(f"a worker ended, and {STRANDED}")
