@@ -86,12 +86,17 @@ def celery_application(url, backend=None, **transport):
     return app
 
 
-def wait_for(is_done, workers, otherwise, seconds=60):
-    deadline = time.monotonic() + seconds
+def wait_for(is_done, workers, otherwise):
+    deadline = time.monotonic() + 60
     while not is_done():
+        if is_late := time.monotonic() >= deadline:
+            # This only tells the two failures apart. A worker of RQ that has quit can stay alive for 60 s, if its
+            # subscriber thread begins another wait before it is told to stop.
+            for worker in workers:
+                worker.join(15)
         if not all(worker.is_alive() for worker in workers):
             sys.exit(f"a worker ended, and {STRANDED}")
-        assert time.monotonic() < deadline, otherwise
+        assert not is_late, otherwise
         time.sleep(0.1)
 
 

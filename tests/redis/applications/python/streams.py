@@ -50,8 +50,7 @@ def rq_results(urls):
         Worker(["default"], connection=redis.from_url(url)).work(logging_level="ERROR")
 
     def wait_until(status, *jobs):
-        # A worker that quits can stay alive for 60 s, if its subscriber thread begins another wait before it is told to stop.
-        wait_for(lambda: all(job.get_status() == status for job in jobs), [first, second], f"a job is not {status}", seconds=90)
+        wait_for(lambda: all(job.get_status() == status for job in jobs), [first, second], f"a job is not {status}")
 
     # The default timeout of the client is shorter than that of `latest_result`.
     queue = Queue(connection=redis.from_url(urls[0], socket_timeout=60))
